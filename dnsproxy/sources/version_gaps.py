@@ -113,7 +113,7 @@ class GapFinder:
         networks = [route.network for route in on_links if route.interface in interfaces]
         # An address that nobody has now may be there too, and may be the twin of one in the other version.
         for endpoint, own in clients.items():
-            unseen = (ip_network(each) for each in endpoint.single_addresses if each not in neighbours)
+            unseen = (each for each in endpoint.prefixes if _may_be_anywhere(each, neighbours))
             own.extend(client for client in unseen if any(map(client.overlaps, networks)))
         reason = f"other machines send with its MAC address {mac.hex(':')} too: connect it directly, or"
         return _Place(networks, clients, reason, mac)
@@ -196,6 +196,10 @@ class GapFinder:
 
     def _is_weaker(self, other: Endpoint, endpoint: Endpoint) -> bool:
         return allows_more(self._policy.selection(other), self._policy.selection(endpoint))
+
+
+def _may_be_anywhere(prefix: Network, neighbours: Mapping[bytes, bytes]) -> bool:
+    return prefix.num_addresses > 1 or prefix.network_address.packed not in neighbours
 
 
 def allows_more(other: Selection, own: Selection) -> bool:
