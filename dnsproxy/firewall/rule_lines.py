@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.firewall import upkeep
 from dnsproxy.firewall.endpoint import LOG_GROUP
+from dnsproxy.namemanager.elements import TWIN_SUFFIX
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -30,6 +31,7 @@ REDIRECT: Final = f"{_IS_QUERY} redirect"
 KEEPS_DNS: Final = "DNS keeps working, whatever rewrites resolv.conf"
 KEEPS_APART: Final = "no lookup goes astray when a source port is used again"
 _MATCH: Final = {"4": "ip", "6": "ip6"}  # by IP version; a table for that version alone has the same word
+_ICMP: Final = {"4": "icmp", "6": "icmpv6"}  # Unlike `ipv6-icmp`, these words need no /etc/protocols.
 _LOOPBACK: Final = {"4": "127.0.0.1", "6": "::1"}
 
 
@@ -52,9 +54,22 @@ class UserSet(NamedTuple):
         return f"{self.family} {self.table_name}"
 
     @property
+    def twin(self) -> str:
+        """The name of the set that gets its entries with ports, if `sets.with_ports` lists it."""
+        return self.name + TWIN_SUFFIX
+
+    @property
     def declaration(self) -> str:
         """The line that creates it in its table."""
         return f"set {self.name} {{ type ipv{self.version}_addr; }}"
+
+    @property
+    def twin_declaration(self) -> str:
+        """The line that creates its twin."""
+        return f"set {self.twin} {{ type ipv{self.version}_addr . inet_proto . inet_service; }}"
+
+    def __str__(self) -> str:
+        return "#".join(self)
 
 
 def by_table(texts: Iterable[str]) -> dict[str, list[UserSet]]:
@@ -70,8 +85,13 @@ def for_table(sets: Sequence[UserSet], mark: int, *, has_zones: bool = True) -> 
     declarations, admitted = [], []
     for each in sets:
         declarations.append(f"{each.declaration}   # dnsproxy fills it")
-        in_set = f"{_MATCH[each.version]} daddr @{each.name}"
-        admitted.append(f"{in_set} {SET_LABEL} accept   # the addresses of allowed names")
+        declarations.append(f"{each.twin_declaration}   # and this one, for entries with ports")
+        on_port, by_icmp = port_matches(each.version, each.twin)
+        admitted += [
+            f"{_MATCH[each.version]} daddr @{each.name} {SET_LABEL} accept   # entries without ports",
+            f"{on_port} {SET_LABEL} accept   # entries with ports",
+            f"{by_icmp} {SET_LABEL} accept   # entries with `ping`",
+        ]
     declarations.append(f"{JUST_LOADED}   # for the rules that you add later")
     chains = [f"{redirecting_chain(sets[0].family, mark)}   # {KEEPS_DNS}"]
     if has_zones:
@@ -85,6 +105,19 @@ def for_table(sets: Sequence[UserSet], mark: int, *, has_zones: bool = True) -> 
             *admitted,
         ],
     }
+
+
+def port_matches(version: str, set_name: str) -> tuple[str, str]:
+    """Return the matches for a set with ports: one for ports, and one for types of ICMP.
+
+    ICMP has its type in the place of the source port, and its checksum in that of the other port. The
+    protocol is compared last: before the lookup, nft would leave it out of a saved ruleset.
+    """
+    start = f"{_MATCH[version]} daddr . meta l4proto ."
+    return (
+        f"{start} th dport @{set_name} meta l4proto {{ tcp, udp, sctp }}",
+        f"{start} th sport @{set_name} meta l4proto {_ICMP[version]}",
+    )
 
 
 def end_of_output(family: str) -> list[str]:

@@ -59,6 +59,8 @@ RELEASED_UNITS: Final = (
     "75de2ef6451ede3b2f93ebf16cd6b4f948cff28eb33280524d6d75f354965474",  # 0.12.0, dnsproxy-boot.service
     "579f43153167aaadf7d190d962b26c286ff5383a3868c5a13bed93225450ffcd",  # 0.12.0, dnsproxy-gate@.service
     "49a1919c15b3e025bbd2f100622997db1335ab0bcb79961257bb8652e1fa8308",  # 0.12.0, dnsproxy-rules.service
+    "c2d70bc87d3856628fdf9b5cfd949bea8e202b38843bf578e29f86255b96099d",  # 0.13.0, dnsproxy-rules.service
+    "b34d29616848c739295b9ab0da3baeed8394d9763ffd193de47498b9a63063e4",  # 0.13.0, sets.conf
 )
 # The sections of a proxy's settings that belong to no single use.
 SHARED_SECTIONS: Final = "listen", "upstream", "dns", "policy", "log"

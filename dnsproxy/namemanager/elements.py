@@ -8,6 +8,7 @@ There are four kinds of sets, each for IPv4 and for IPv6:
   Its twin for checked names is `grant-checked-port4`.
 - Ours, named by a rule: `set: github` means `github4` and `github6`.
 - The user's: `4#inet#fw4#github`. We never create such a set, and delete only elements that we have added.
+  If `sets.with_ports` lists it, its twin `github_ports` gets the entries with ports.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
 PROTOCOLS = {6: "tcp", 17: "udp", 132: "sctp"}  # IANA protocol numbers, as nft names them
 VERSIONS = (4, 6)
+TWIN_SUFFIX = "_ports"
 # The kernel keeps its note that an endpoint has used an element for this long. So the note outlasts many
 # passes of the Tracker, and a long stop of the daemon.
 USED_SECONDS = 7200
@@ -98,6 +100,11 @@ def named_set(table: TableId, text: str, version: int) -> SetSpec | None:
     if int(number) != version:
         return None
     return SetSpec(family, theirs, name, version, ports=False, ours=(family, theirs) == table)
+
+
+def twin_with_ports(spec: SetSpec) -> SetSpec:
+    """Return the set that gets the entries with ports in place of a set that `sets.with_ports` lists."""
+    return spec._replace(name=spec.name + TWIN_SUFFIX, ports=True)
 
 
 def key_types(spec: SetSpec) -> tuple[str, ...]:

@@ -25,6 +25,7 @@ from dnsproxy.nftables.messages import (
     GET_SETS,
     RULE_EXPRESSIONS,
     is_our_chain,
+    read_sets,
 )
 
 if TYPE_CHECKING:
@@ -168,6 +169,12 @@ class Table:
                 raise
             return {}
         return {text_of(attributes(body)[nfta.SET_NAME]): body for body in declarations}
+
+    def reads(self, spec: SetSpec) -> bool:
+        """Tell whether a rule looks into a set. One with the same name and another type does not count."""
+        if spec.name not in self.used_sets or spec.name not in self.declared_sets:
+            return False
+        return all(shape.fits(spec) for _, shape in read_sets(self.declared_sets[spec.name]))
 
     @cached_property
     def has_sets_with_limits(self) -> bool:

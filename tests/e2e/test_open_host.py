@@ -32,7 +32,7 @@ def status(host):
 @pytest.mark.parametrize(("inside", "expected"), [([], ("sets only", 1)), (["client"], ("not enforcing", 1))])
 def test_rules_that_are_open_or_gone(host, inside, expected):
     start(host, ENFORCED, RULES, inside)
-    for change in OPENING, f"{REMOVAL}; {SETS}", REMOVAL:
+    for change in OPENING, f"{REMOVAL}\n{SETS}", REMOVAL:
         load(host, change)
         assert reaches(host.router, BARE)
         wait_for(lambda: status(host) == expected, change)

@@ -13,6 +13,7 @@ from helpers.patience import wait_for
 from helpers.router import sites
 from helpers.router.home import document
 from helpers.router.own_rulesets import (
+    ALLOWLIST,
     BASICS,
     BOTH,
     CLOSED,
@@ -67,6 +68,7 @@ def network():
 def shared_site():
     with network() as site:
         site.write(listen=["127.0.0.1:53", "10.1.0.1:53"], upstream=sites.asking_the_proxy(site))
+        site.amend(sets={"with_ports": list(ALLOWLIST)})
         site.start()
         yield site
 
@@ -240,6 +242,7 @@ def test_what_cannot_be_known_is_not_claimed(own_site, ruleset):
     needs.programs("iptables-legacy")
     know_neighbours(site)
     site.write(listen=["127.0.0.1:53"], upstream=sites.asking_the_proxy(site))
+    site.amend(sets={"with_ports": list(ALLOWLIST)})
     site.start()
     load(site, ruleset)
     assert real_faults(site, ruleset) == set(ruleset.faults)

@@ -2,6 +2,7 @@
 
 import re
 import socket
+from pathlib import Path
 
 import pytest
 from e2e.test_firewall import reaches
@@ -9,7 +10,7 @@ from helpers.patience import wait_for
 from helpers.router import sites
 
 from dnsproxy.firewall import rule_lines
-from dnsproxy.install import setups, switching
+from dnsproxy.install import sets_setup, setups, switching
 from dnsproxy.nftables import nflog
 from dnsproxy.nftables.ruleset import NftFirewall
 
@@ -18,7 +19,7 @@ pytestmark = pytest.mark.kernel
 NAMED, BARE, OTHER, BARE6 = "198.51.100.1", "198.51.100.2", "198.51.100.3", "2001:db8:53::53"
 SERVER, WATCH, ALL_ALLOWED = "192.0.2.53", "dnsproxy-watch", "would be allowed now"
 RULES = setups.fill("dnsproxy-rules.nft", mark=53)
-SETS = "table inet allowlist { set allowed4 { type ipv4_addr; }; set allowed6 { type ipv6_addr; }; }"
+SETS = (Path(__file__).parents[2] / "config/host/sets.nft").read_text()
 AUDIT = setups.fill("sets-policy.yaml", sets='["4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6"]')
 ENFORCED = AUDIT.replace("  mode: audit\n", "").replace("allow: []", "allow: [www.example.com]")
 also_beside_router = pytest.mark.parametrize("inside", [[], ["client"]], ids=["alone", "beside init router"])
@@ -34,6 +35,7 @@ def host():
 def start(host, policy, rules=SETS, inside=()):
     listen, upstream = ["127.0.0.1:53", "[::1]:53", "10.1.0.1:53"], sites.asking_the_proxy(host)
     host.write(policy, listen=listen, upstream=upstream, firewall={"inside": list(inside)})
+    host.amend(sets={"with_ports": sorted(sets_setup.SETS)})
     load(host, rules)
     host.start()
 
@@ -161,7 +163,7 @@ def test_learn_still_lists_a_destination_after_the_rules_have_refused_it(host):
 
 @also_beside_router
 def test_why_explains_a_refusal_by_the_users_rules(host, inside):
-    start(host, ENFORCED, RULES.replace("@allowed4", "@allowed4 tcp dport 443"), inside)
+    start(host, ENFORCED, RULES.replace("@allowed4 ", "@allowed4 tcp dport 443 "), inside)
     host.await_refusal_log()
     assert not reaches(host.router, BARE, 7)
     await_record(host, BARE)

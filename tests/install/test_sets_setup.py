@@ -3,11 +3,12 @@
 import json
 import re
 import subprocess
+import textwrap
 from types import SimpleNamespace
 
 import pytest
 import yaml
-from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
+from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block, blocks
 
 from dnsproxy.firewall import rule_lines
 from dnsproxy.install import engines, installed, resolver_steps, service, sets_setup, setups
@@ -385,6 +386,43 @@ def test_a_kernel_without_zones_and_labels_gets_neither(run, tmp_path, monkeypat
     assert ("zone set" in rules, "ct label" in rules) == (is_taken, is_taken)
 
 
+def with_ports(root):
+    return inputs.settings(root / SETTINGS).sets.with_ports
+
+
+@pytest.mark.parametrize(("command", "sets"), [("sets", sets_setup.SETS), (WITH_OWN_SETS, OWN_SETS)])
+def test_new_rules_come_with_the_setting_for_their_twins_and_undo_removes_it(run, tmp_path, command, sets):
+    write(tmp_path, SETTINGS, "sets:\n  with_ports: ['4#inet#jobs#allowed4']\n")
+    run(command)
+    assert with_ports(tmp_path) == ["4#inet#jobs#allowed4", *sorted(sets)]
+    run(f"{command} --undo")
+    assert with_ports(tmp_path) == ["4#inet#jobs#allowed4"]
+
+
+def test_the_installation_of_0_13_0_gets_the_setting_only_when_its_rules_read_the_twins(run, tmp_path):
+    released = json.loads((RELEASED.parents[1] / "8226ed9a/init.json").read_text())["sets"]
+    for path in SETTINGS, setups.FIRST_POLICY, RULES, RULES_UNIT, SETS_DROP_IN:
+        write(tmp_path, path, released[path])
+    _, lines = blocks("Enforce ports", "nft")
+    write(tmp_path, RULES, released[RULES] + textwrap.indent(lines, "# "))
+    assert "differs from the default" not in run("sets")
+    assert with_ports(tmp_path) == []
+
+    write(tmp_path, RULES, released[RULES] + lines)
+    run("sets")
+    assert with_ports(tmp_path) == sorted(sets_setup.SETS)
+    assert all("allowed4_ports" in (tmp_path / path).read_text() for path in (RULES_UNIT, SETS_DROP_IN))
+
+
+def test_a_table_that_uses_the_sets_gets_the_setting_only_for_the_twins_that_it_reads(run, tmp_path, kernel):
+    kernel["list table inet filter"] = "ip daddr @allowed4 tcp dport @allowed4_ports accept\n"
+    assert "_ports" not in run(WITH_OWN_SETS)
+    assert with_ports(tmp_path) == []
+    kernel["list table inet filter"] += "ip6 daddr . meta l4proto . th dport @allowed6_ports accept\n"
+    run(WITH_OWN_SETS)
+    assert with_ports(tmp_path) == ["6#inet#filter#allowed6"]
+
+
 def test_one_set_cannot_take_both_ip_versions(run, tmp_path):
     assert "one IP version" in run("sets --set 4#inet#filter#allowed --set 6#inet#filter#allowed")
     assert contents(tmp_path) == {}
@@ -409,7 +447,7 @@ def test_a_table_of_the_users_with_the_name_of_ours_is_not_replaced(run, tmp_pat
 def test_an_own_table_is_told_only_what_it_lacks(run, kernel):
     kernel["list set inet filter allowed4"] = "set allowed4 { }"
     said = run(WITH_OWN_SETS)
-    assert "nft 'table inet filter { set allowed6 { type ipv6_addr; }; }'" in said
+    assert "nft 'table inet filter { set allowed6 { type ipv6_addr; }; set allowed4_ports {" in said
     assert "set allowed4 { type ipv4_addr; }   # dnsproxy fills it" in said
     assert "refuse the rest" in said
 

@@ -19,13 +19,13 @@ from dnsproxy.explain.entries.proposal import Proposal
 from dnsproxy.rules.entries import SCHEMES, to_ascii
 from dnsproxy.rules.fields import parse_ports
 from dnsproxy.rules.groups import PRIVATE
-from dnsproxy.rules.own_sets import restricting_sets
+from dnsproxy.rules.own_sets import restricting_sets, sets_have_ports
 from dnsproxy.rules.pattern import is_sayable
 from dnsproxy.rules.ports import port_set
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
     from dnsproxy.config import Config
     from dnsproxy.dyndns.domain import Domain
@@ -42,11 +42,12 @@ class DynDnsNeeds:
 
     entries: dict[Proposal, str] = field(default_factory=dict)
     unnamed: set[str] = field(default_factory=set)
+    with_ports: Sequence[str] = ()  # the setting `sets.with_ports`
 
     @classmethod
     def of(cls, settings: Config, domains: Iterable[Domain]) -> DynDnsNeeds:
         """Return the needs of the notices and of the enabled records."""
-        needs = cls()
+        needs = cls(with_ports=settings.sets.with_ports)
         if settings.notices.hook_url:
             needs._add_url(settings.notices.hook_url, "dnsproxy sends its notices there")
         for domain in domains:
@@ -66,8 +67,8 @@ class DynDnsNeeds:
 
     def missing(self, policy: Policy, host: Endpoint, learned: list[Proposal]) -> list[tuple[Proposal, str]]:
         """Return the entries that are not denied, and that the policy and the `learned` entries lack."""
-        # Named sets hold bare addresses, so a port would have no effect.
-        ports_matter = not restricting_sets(policy, host)
+        # Named sets without twins hold bare addresses, so a port would have no effect.
+        ports_matter = not restricting_sets(policy, host) or sets_have_ports(policy, host, self.with_ports)
         found: dict[str, tuple[Proposal, str]] = {}  # by name
         for needed, reason in self.entries.items():
             name = needed.subject

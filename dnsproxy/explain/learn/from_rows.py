@@ -106,9 +106,10 @@ def _about_failing_sets(needed: Sequence[str], failing: Mapping[str, str]) -> It
     """Warn of each needed set that cannot be filled. An audit hides that, because it answers anyway."""
     for text in needed:
         user_set = UserSet.of(text)
-        if reason := failing.get(f"{user_set.table} {user_set.name}"):
+        reasons = [failing.get(f"{user_set.table} {name}") for name in (user_set.name, user_set.twin)]
+        if any(reasons):
             yield f"Warning: the learned names will fail until dnsproxy can fill the set {text}:"
-            yield f"  {reason}"
+            yield from (f"  {reason}" for reason in reasons if reason)
 
 
 def _private_in_audit(rows: Sequence[Row], learned: LearnedRules, settings: Config) -> str:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.errors import FAILURES, Finding
-from dnsproxy.explain.status.findings import CLOSED, NO_DNS, OPEN
+from dnsproxy.explain.status.findings import CLOSED, NO_DNS, OPEN, PORTS
 from dnsproxy.util.words import counted
 
 if TYPE_CHECKING:
@@ -82,6 +82,8 @@ class Report:
             return f"your firewall rules let {_who(keys)} reach any address"
         if keys := self.subjects_of(NO_DNS):
             return f"your firewall rules block the DNS of {_who(keys)}"
+        if keys := self.subjects_of(PORTS):
+            return f"your firewall rules and the settings disagree about the ports of {_who(keys)}"
         if keys := self.subjects_of(CLOSED):
             return f"your firewall rules refuse allowed addresses to {_who(keys)}"
         judgements = self.endpoints.values()

@@ -18,7 +18,8 @@ Tone: TypeAlias = Literal["good", "calm", "warn", "bad"]
 
 FIREWALL: Final = "firewall"  # the subject of the findings that the headline tells of
 OPEN, CLOSED, UPSTREAM, NO_DNS = "rules-open", "rules-closed", "rules-block-upstream", "rules-block-dns"
-FAULTS_OF_OWN_RULES: Final = OPEN, CLOSED, UPSTREAM, NO_DNS
+PORTS: Final = "rules-ports"
+FAULTS_OF_OWN_RULES: Final = OPEN, CLOSED, UPSTREAM, NO_DNS, PORTS
 # The fix for clients whose traffic does not pass this host. `doctor` recognises them by it,
 # because each of its three codes is also used for clients that this host does route.
 ROUTE_THEM: Final = (

@@ -633,6 +633,7 @@ class Case:
             shares_uplink=not is_for_this_host and self._shares_uplink(),
             sets_only=not plan.governs(endpoint),
             named_sets_only=await self._has_named_sets_only(),
+            sets_have_ports=own_sets.sets_have_ports(plan.policy, endpoint, plan.with_ports),
             link="" if path.translated else self._shared_link(),
             unloaded=unloaded,
             failing=set_error.problem if set_error else "",
@@ -777,7 +778,9 @@ class Case:
         address, is_in_sets = self._found.address, bool(facts.allowed)
         # If no rule reads our sets `ep.*`, only an element in one of the user's sets counts.
         if facts.named_sets_only and address:
-            is_in_sets = any(not element.spec.ours for element in self._elements(address))
+            holding = [element.spec for element in self._elements(address) if not element.spec.ours]
+            # A twin may have the address only for other ports.
+            is_in_sets = any(facts.allowed or not spec.ports for spec in holding)
         applied = self._state.plan.kernel.applied
         of_user = [spec for spec in answer.sets if not (spec.ours or address in applied.get(spec, {}))]
         # The kernel has the address in a set, but we have not put it there, so the user has.

@@ -38,11 +38,12 @@ from dnsproxy.rules.compiled import Destination, Flow
 from dnsproxy.rules.default_sets import NAME_A_SET
 from dnsproxy.rules.entries import SCHEMES, to_ascii
 from dnsproxy.rules.fields import PROTOCOLS, WEB_PORTS, Check
+from dnsproxy.rules.own_sets import sets_have_ports
 from dnsproxy.rules.pattern import is_sayable
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from dnsproxy.cache.stages import Reason
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
@@ -380,7 +381,7 @@ def _remark_on_sets(proposal: Proposal, facts: Facts) -> str:
     # If the endpoint needs a new policy, the description of that place has the sets already.
     if sets and not facts.place.startswith(homes.NO_POLICY):
         parts.append(f"the addresses go into {', '.join(sets)}")
-    if sets and proposal.ports:
+    if sets and proposal.ports and not facts.sets_have_ports:
         parts.append("your firewall rules decide the ports")
     return ", and ".join(parts)
 
@@ -648,7 +649,7 @@ def _cannot_check(facts: Facts) -> Explanation | None:
 
 
 def _wrong_port(facts: Facts) -> Explanation | None:
-    if facts.named_sets_only:  # These sets have no ports.
+    if facts.named_sets_only and not facts.sets_have_ports:
         return None
     if facts.decided or not facts.opens or facts.port is None or facts.port in facts.opens:
         return None
@@ -779,7 +780,8 @@ def _is_open(facts: Facts) -> Explanation:
     why = f", allowed by {facts.opened}" if facts.opened else f" on {ports}"
     answer = f"{facts.client} may connect to {facts.target}{why}{_about_check(facts)}"
     accepted = f"accept it {on_port(facts.accepted_on)}" if facts.accepted_on else ""
-    if facts.named_sets_only and not facts.opened:
+    is_limited_to_ports = facts.sets_have_ports and facts.opens is not None
+    if facts.named_sets_only and not (facts.opened or is_limited_to_ports):
         answer = f"{_in_named_sets(facts)}; your firewall rules {accepted or 'decide the ports'}"
     elif facts.sets_only:
         verb = "is in" if facts.address else "goes into"
@@ -885,7 +887,13 @@ def explain(facts: Facts) -> Explanation:
 
 
 def explain_by_files(
-    policy: Policy, table: EndpointTable, endpoint: Endpoint, target: Target, *, governed: bool
+    policy: Policy,
+    table: EndpointTable,
+    endpoint: Endpoint,
+    target: Target,
+    *,
+    governed: bool,
+    with_ports: Sequence[str] = (),
 ) -> Explained:
     """Explain a name by the policy alone, without its addresses; return the explanation and the evidence."""
     grants = judge.usable(policy.view(endpoint).grants(target.name).grants, governed=governed)
@@ -899,7 +907,12 @@ def explain_by_files(
     question = Facts(client=endpoint.key, port=target.port, check=target.check if governed else None)
     # The files do not show which sets the user's rules read, but a set for a whole policy is a strong sign.
     has_wide_sets = any(statement.sets for statement in policy.selection(endpoint).deciding)
-    firewall = replace(firewall, sets_only=not governed, named_sets_only=has_wide_sets and not governed)
+    firewall = replace(
+        firewall,
+        sets_only=not governed,
+        named_sets_only=has_wide_sets and not governed,
+        sets_have_ports=sets_have_ports(policy, endpoint, with_ports),
+    )
     explanation = explain(question.with_parts(policy_facts(policy, table, endpoint, target.name), firewall))
     verb = "denies" if decision.allowed else "opens"
     return explanation, [

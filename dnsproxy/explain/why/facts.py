@@ -125,6 +125,7 @@ class FirewallFacts:
     shares_uplink: bool = False  # the client may have a way out that does not pass this host
     sets_only: bool = False  # the user's rules decide about packets, so we can only speak of the sets
     named_sets_only: bool = False  # these rules use the sets that policies name, and not the sets `ep.*`
+    sets_have_ports: bool = False  # those sets have twins for the entries with ports
     accepted_on: Port | None = None  # the port on which these rules certainly let the connection pass
     own_element: str = ""  # the set into which the user has put the address
     unloaded: str = ""  # why the rules of the endpoint cannot be loaded
@@ -221,7 +222,7 @@ class Facts(PolicyFacts, DnsFacts, FirewallFacts, HistoryFacts):
             follows_cnames=bool(self.alias),
             denial=self.denier or self.barred,
             checked={**self.checked, **asked_check},
-            ports_have_no_effect=self.named_sets_only,
+            guesses_no_port=self.named_sets_only,
         )
 
 

@@ -28,7 +28,7 @@ from dnsproxy.proxy.upstream.servers import is_only_for_containers
 from dnsproxy.rules.endpoints import Caveat
 from dnsproxy.rules.own_sets import clients_fill_user_sets, lacks_sets_mode
 from dnsproxy.rules.units import UNKNOWN_USER
-from dnsproxy.sources import inputs
+from dnsproxy.sources import inputs, set_limits
 from dnsproxy.util import resolver_file, tls
 from dnsproxy.util.words import counted
 from dnsproxy.wire import addresses
@@ -94,6 +94,8 @@ def settings(case: Case) -> Iterator[Finding]:
     faults = [fault for fault in faults if fault.code != UNKNOWN_USER]  # `services` reports those.
     yield from map(_fault, faults)
     yield from (warning(str(note)) for note in hooks.notes(case.settings))
+    ignored_ports = set_limits.ignored_ports(case.settings, case.endpoints, case.policy)
+    yield from (warning(str(note)) for note in ignored_ports)
     if not faults:
         files, there = len(texts), len(case.endpoints.endpoints)
         yield passed(

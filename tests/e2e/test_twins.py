@@ -1,0 +1,128 @@
+"""The twins of named sets, which hold ports: what keeps them right, and what the commands say of them."""
+
+import pytest
+from e2e.test_ending_connections import carries_data
+from e2e.test_same_policy import ALL, WEB
+from helpers.guides.sets_guide import blocks
+from helpers.patience import wait_for
+from helpers.router.restricted_host import ADDRESSES, SETS, restricted_host
+
+pytestmark = pytest.mark.kernel
+
+ONE, ONE6 = ADDRESSES["one"]
+WITH_PORT = "allow: [one.example.com:443]"
+
+
+@pytest.fixture
+def host():
+    with restricted_host("init sets") as made:
+        assert made.edit(WITH_PORT) == ""
+        made.look_up("one")
+        yield made
+
+
+def restart(host, **sets):
+    host.site.stop()
+    host.site.amend(sets=sets)
+    host.site.start()
+
+
+def test_a_connection_outlasts_other_ports_of_its_entry_a_flush_a_restart_and_a_take_over(host):
+    site = host.site
+    with host.connection(ONE, 443) as four, host.connection(ONE6, 443) as six:
+
+        def assert_alive():
+            site.look(passes=2)
+            site.collect()
+            assert (carries_data(*four), carries_data(*six)) == (True, True)
+
+        for ports in "[443, 22]", "[443]", "null", "[443/TCP]":
+            assert host.edit(f"allow: [{{name: one.example.com, ports: {ports}}}]") == ""
+            assert_alive()
+        host.load()
+        assert_alive()
+        restart(host)
+        assert_alive()
+        site.successor()
+        site.await_log("took over")
+        wait_for((site.directory / "admin.sock").exists, "the successor's socket")
+        assert_alive()
+    assert host.open_services(ONE) == {"443/tcp"}
+
+
+def test_a_saved_ruleset_brings_back_no_revoked_port_and_keeps_the_users_element(host):
+    host.machine.run("nft", f"add element inet allowlist allowed4_ports {{ {ONE} . tcp . 22 }}")
+    assert host.edit("allow: [{name: one.example.com, ports: [22, 443, ping]}]") == ""
+    saved = host.machine.run("nft", "list ruleset").stdout
+    assert host.edit("allow: [{name: one.example.com, ports: [ping]}]") == ""
+    host.load(saved)
+    host.site.admin("POST", "/v1/sets/resync")
+    assert (host.open_services(ONE), host.open_services(ONE6)) == ({"22/tcp", "ping"}, {"ping"})
+
+
+def test_the_rules_load_without_the_names_of_protocols(host):
+    hidden = "mount --bind /dev/null /etc/protocols && exec nft -f -"
+    assert host.machine.run("unshare", "--mount", "sh", "-c", hidden, stdin=host.rules).stderr == ""
+
+
+def test_why_knows_the_ports_and_guesses_none(host):
+    for options in (), ("--files",):
+        code, said = host.dnsproxy("why", *options, "one.example.com:22")
+        assert code == 1
+        assert "its rule opens 443/tcp, 443/udp only" in said
+        assert "decide the ports" not in said
+        code, said = host.dnsproxy("why", *options, "one.example.com")
+        assert code == 0
+        assert "sets of default/host on 443/tcp, 443/udp" in said
+        assert "two.example.com:" not in host.dnsproxy("why", *options, "two.example.com")[1]
+    assert "its rule opens 443/tcp, 443/udp only" in host.dnsproxy("why", "one.example.com:ping")[1]
+
+    for way in ("--for", "1h"), ("--save",):
+        code, said = host.dnsproxy("allow", "one.example.com:22", "-e", "host", *way)
+        assert code == 0
+        assert "which open only the given ports" in said
+    assert "accept it on port 22/tcp" in host.dnsproxy("why", "one.example.com:22")[1]
+
+
+def test_status_fails_if_the_setting_and_the_rules_disagree(host):
+    assert host.dnsproxy("status")[0] == 0
+    assert "ignored" not in host.dnsproxy("check")[1]
+
+    host.load("\n".join(line for line in host.rules.splitlines() if "@allowed6_ports" not in line))
+    code, said = host.dnsproxy("status")
+    assert code == 1
+    assert "no firewall rule uses inet allowlist allowed6_ports" in said
+
+    host.load()
+    restart(host, with_ports=[])
+    host.site.admin("POST", "/v1/sets/resync")
+    assert host.open_services(ONE) == ALL
+    code, said = host.dnsproxy("status")
+    assert code == 1
+    assert "an entry with ports opens all ports" in said
+
+
+def test_the_rules_of_the_last_release_work_as_before_until_the_user_switches():
+    with restricted_host("init sets of 0.13.0") as host:
+        assert host.edit(WITH_PORT) == ""
+        host.look_up("one")
+        assert host.open_services(ONE) == ALL
+        assert host.dnsproxy("status")[0] == 0
+        for command in "check", "doctor":
+            said = host.dnsproxy(command)[1]
+            assert "the ports of this and other entries are ignored" in said
+            assert '"Enforce ports" in docs/sets.md' in said
+
+        with host.connection(ONE, 443) as connection:
+            declarations, rules = blocks("Enforce ports", "nft")
+            host.load(
+                host.rules.replace("\tset allowed6 ", f"{declarations}\tset allowed6 ").replace(
+                    "\t\tip6 daddr @allowed6 ", f"{rules}\t\tip6 daddr @allowed6 "
+                )
+            )
+            assert carries_data(*connection)
+            restart(host, with_ports=SETS)
+            host.site.admin("POST", "/v1/sets/resync")
+            assert carries_data(*connection)
+        assert (host.open_services(ONE), host.open_services(ONE6)) == (WEB, WEB)
+        assert host.dnsproxy("status")[0] == 0
