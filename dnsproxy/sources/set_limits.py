@@ -1,4 +1,12 @@
-"""Finds the parts of the policies that the sets cannot express, for the endpoints outside our firewall."""
+"""Finds the parts of the policies that the sets cannot express, for the endpoints outside our firewall.
+
+There, the user's rules admit all that is in the sets. An element is a whole address, or an address with one
+port. So `example.com:443/TLS` would open every site of its address, and `example.com` would open port 22
+beside `deny: ["0.0.0.0/0:22"]`. Both are errors.
+
+Release 0.13.0 accepted these, so they never keep a policy from loading at a start. They fail `check` and
+`status`, and a reload refuses the edit that adds one.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +24,15 @@ if TYPE_CHECKING:
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.grants import Grant
-    from dnsproxy.rules.peers import Rule
+    from dnsproxy.rules.peers import Connections, Rule
     from dnsproxy.rules.policy import Policy
+    from dnsproxy.sources.files import Loaded
 
 _ADD_TWINS: Final = 'add the lines from "Enforce ports" in docs/sets.md to your rules, and load them'
+_UNCHECKED: Final = (
+    "only the firewall of dnsproxy checks server names, so your sets would open every site on these "
+    "addresses: if you accept that, write /TCP in place of /TLS or /HTTP, and remove dnsproxy/check-names"
+)
 
 
 def ignored_ports(config: Config, table: EndpointTable, policy: Policy) -> Iterator[Problem]:
@@ -43,6 +56,57 @@ def _admitting_sets(policy: Policy, endpoint: Endpoint) -> Sequence[str]:
     if all(grant.sets for grant in _grants(policy, endpoint)):
         return restriction_of(policy, endpoint).sets
     return ()
+
+
+def unenforced(config: Config, table: EndpointTable, policy: Policy) -> dict[Rule, Problem]:
+    """Return an error for each entry that forbids something which the sets would admit."""
+    errors: dict[Rule, Problem] = {}
+    for endpoint in _outside_firewall(config, table, policy):
+        admitting, grants = set(_admitting_sets(policy, endpoint)), list(_grants(policy, endpoint))
+        if admitting:
+            grants = [grant for grant in grants if admitting.intersection(grant.sets)]
+            # Without a named set, such an entry opens nothing. name_checks.py reports that for a sidecar.
+            errors |= {grant.rule: _at(grant.rule, _UNCHECKED) for grant in grants if grant.check}
+        elif (
+            config.firewall.governs
+        ):  # Our firewall is for others, and nothing shows that rules use its sets.
+            continue
+
+        without_twin = admitting.difference(config.sets.with_ports)
+        opener = next((grant for grant in grants if _opens_all_ports(grant, without_twin)), None)
+        if opener is not None:
+            for rule in _port_denials(policy.connections(endpoint)):
+                errors[rule] = _at(rule, _about_denied_ports(opener))
+    return errors
+
+
+def newly_unenforced(config: Config, before: Loaded, after: Loaded) -> list[Problem]:
+    """Return the errors that an edit adds. An entry that has only moved in its policy is not new."""
+    errors = unenforced(config, after.endpoints, after.policy)
+    if not errors:
+        return []
+    known = {(rule.policy, rule.text) for rule in unenforced(config, before.endpoints, before.policy)}
+    return [error for rule, error in errors.items() if (rule.policy, rule.text) not in known]
+
+
+def _opens_all_ports(grant: Grant, without_twin: set[str]) -> bool:
+    return grant.ports is None or bool(grant.ports and without_twin.intersection(grant.sets))
+
+
+def _port_denials(connections: Connections) -> Iterator[Rule]:
+    for denial in connections.denied_in_sets:
+        if not denial.every_port:
+            yield from (part.rule for part in denial.parts or (denial,))
+
+
+def _about_denied_ports(opener: Grant) -> str:
+    remedy = "give that entry its ports"
+    if opener.ports is not None:
+        remedy = 'follow "Enforce ports" in docs/sets.md'
+    return (
+        f"a set cannot hold all ports but these, so {opener.rule.text} in {opener.rule.place} would open "
+        f"them: {remedy}, deny the whole network, or move this denial into your firewall rules"
+    )
 
 
 def _about_ignored_ports(endpoint: Endpoint, sets: list[str]) -> str:

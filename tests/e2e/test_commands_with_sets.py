@@ -136,10 +136,14 @@ def test_an_audit_that_changes_answers_learns_only_usable_private_addresses(site
     assert resolve(site, "link") == []
     assert resolve(site, "blocked", "corp.lan") == ["0.0.0.0"]
 
-    said = run(site, "dnsproxy learn host --apply")
+    said = run(site, "dnsproxy learn host")
 
     assert "0.0.0.0" not in said
     assert "another port" not in said
+    # The learned entries open all ports, so the denial of one has to go into the user's rules first.
+    file = site.policies / "policy.yaml"
+    file.write_text(file.read_text().replace(", '10.2.0.0/24:22'", ""))
+    run(site, "dnsproxy learn host --apply")
     resolve(site, "lan")
     assert "10.2.0.5" in site.router.run("nft", "list", "set", "inet", "mine", "allowed4").stdout
     assert resolve(site, "link") == []

@@ -11,6 +11,8 @@ WAYS = "our firewall", "init sets", "own table", "config/host", "pod", "dev cont
 ALL = {"22/tcp", "443/tcp", "443/udp", "8000/tcp", "8000/udp", "8002/tcp", "8003/tcp", "ping"}
 WEB = {"443/tcp", "443/udp"}
 NOTHING = set()
+DENY_TWO = "deny: [198.51.101.0/24, '2001:db8:1::1:0/112']"
+DENY_SSH = "deny: [198.51.101.0/24:22, '[2001:db8:1::1:0/112]:22']"
 
 
 class Case(NamedTuple):
@@ -43,6 +45,15 @@ CASES = {
     "a changed port": Case(["allow: [one.example.com:443]", "allow: [one.example.com:22]"], {"22/tcp"}),
     "a first port": Case(["allow: [one.example.com]", "allow: [one.example.com:443]"], WEB),
     "no port any more": Case(["allow: [one.example.com:443]", "allow: [one.example.com]"], ALL),
+    "a denied network": Case([f"allow: ['*.example.com']\n{DENY_TWO}"], ALL),
+    "a denied network and a port": Case([f"allow: ['*.example.com:443']\n{DENY_TWO}"], WEB),
+    "a new denial": Case(["allow: ['*.example.com']", f"allow: ['*.example.com']\n{DENY_TWO}"], ALL),
+    "a removed denial": Case([f"allow: ['*.example.com']\n{DENY_TWO}", "allow: ['*.example.com']"], ALL, ALL),
+    "a denied port": Case(
+        [f"allow: [{{pattern: '*.example.com', ports: [22, 443]}}]\n{DENY_SSH}"], {"22/tcp", *WEB}, WEB
+    ),
+    "a grant in a denied network": Case([f"allow: []\n{DENY_TWO}"], ALL, grant="*.example.com"),
+    "a grant for a denied port": Case([f"allow: []\n{DENY_SSH}"], {"22/tcp"}, grant="*.example.com:22"),
     "a grant": Case(["allow: []"], ALL, grant="one.example.com"),
     "a grant for a port": Case(
         ["allow: [one.example.com:22]"], {"22/tcp", *WEB}, WEB, grant="*.example.com:443"
@@ -55,8 +66,11 @@ CASES = {
 
 @pytest.fixture(scope="module", params=WAYS)
 def running(request):
-    with restricted_host(request.param) as made:
-        yield made
+    with pytest.MonkeyPatch.context() as patch:
+        if request.param in ("pod", "dev container"):
+            patch.setenv("DNSPROXY_IMAGE", "1")
+        with restricted_host(request.param) as made:
+            yield made
 
 
 @pytest.fixture
@@ -93,3 +107,45 @@ def test_the_same_packets_pass(host, case):
     if case.revokes:
         revoke_grants(host)
     assert open_services(host) == [case.one, case.two]
+
+
+@pytest.mark.parametrize(
+    ("policy", "error"),
+    [
+        (f"allow: ['*.example.com']\n{DENY_SSH}", "cannot hold all ports but these"),
+        ("allow: [one.example.com:443/TLS]", "write /TCP in place of /TLS"),
+    ],
+    ids=["a denied port beside all ports", "a server name"],
+)
+def test_what_only_our_firewall_can_do_is_an_error_elsewhere(host, policy, error):
+    assert host.edit("allow: [one.example.com:22]") == ""
+    host.look_up("one")
+    said = host.edit(policy)
+    code, checked = host.dnsproxy("check")
+    if host.way == "our firewall":
+        assert (said, code) == ("", 0)
+    else:
+        assert (error in said, error in checked, code) == (True, True, 3)
+        assert open_services(host) == [{"22/tcp"}, NOTHING]
+
+
+def test_a_grant_for_all_ports_opens_no_denied_one(host):
+    assert host.edit(f"allow: []\n{DENY_SSH}") == ""
+    has_firewall = host.way == "our firewall"
+    code, said = host.dnsproxy("allow", "two.example.com", "--for", "1h", "-e", "host")
+    assert (code == 0, "give the grant a port" in said) == (has_firewall, not has_firewall)
+    code, said = host.dnsproxy("allow", "*.example.com", "--for", "1h", "-e", "host")
+    assert (code, "give the grant a port" in said) == (0, not has_firewall)
+    for name in ADDRESSES:
+        host.look_up(name)
+    assert open_services(host) == [ALL, ALL - {"22/tcp"} if has_firewall else NOTHING]
+    assert (host.dnsproxy("why", "two.example.com:443")[0] == 0) == has_firewall
+
+
+def test_why_names_the_denied_network(host):
+    assert host.edit(f"allow: ['*.example.com']\n{DENY_TWO}") == ""
+    assert host.look_up("two") == ADDRESSES["two"]
+    for target in "two.example.com", "two.example.com:443", ADDRESSES["two"][1]:
+        code, said = host.dnsproxy("why", target, "-e", "host")
+        assert (code, "whichever name leads there" in said, "deny[" in said) == (1, True, True), said
+    assert "not enforced" not in host.dnsproxy("check")[1]

@@ -1,5 +1,7 @@
 """The twins of named sets, which hold ports: what keeps them right, and what the commands say of them."""
 
+import shutil
+
 import pytest
 from e2e.test_ending_connections import carries_data
 from e2e.test_same_policy import ALL, WEB
@@ -125,4 +127,30 @@ def test_the_rules_of_the_last_release_work_as_before_until_the_user_switches():
             host.site.admin("POST", "/v1/sets/resync")
             assert carries_data(*connection)
         assert (host.open_services(ONE), host.open_services(ONE6)) == (WEB, WEB)
+        assert host.dnsproxy("status")[0] == 0
+
+
+@pytest.mark.parametrize(
+    "policy",
+    ["allow: [one.example.com:443/TLS]", "allow: [one.example.com:443]\ndeny: [198.51.100.0/24:22]"],
+    ids=["a server name", "a denied port"],
+)
+def test_a_policy_of_the_last_release_applies_as_before_but_fails_status(policy):
+    with restricted_host("init sets of 0.13.0") as host:
+        host.site.stop()
+        shutil.rmtree(host.site.directory / "state")
+        host.write_policy(policy)
+        host.site.start()
+        host.look_up("one")
+        assert host.open_services(ONE) == ALL
+        assert host.dnsproxy("check")[0] == 3
+        assert host.dnsproxy("health", "--ready")[0] == 0
+        code, said = host.dnsproxy("status")
+        assert (code, "policy.yaml:" in said) == (1, True)
+        assert "denied" not in host.dnsproxy("why", "one.example.com:22")[1]
+
+        # Only the edit that adds such an entry is refused, also if the old one moves to another line.
+        assert host.edit(f"resolve: [two.example.com]\n{policy}") == ""
+        assert "/TLS" in host.edit(policy.replace("allow: [", "allow: [two.example.com:443/TLS, "))
+        assert host.edit(WITH_PORT) == ""
         assert host.dnsproxy("status")[0] == 0

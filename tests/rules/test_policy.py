@@ -850,7 +850,10 @@ def test_rules_that_sets_cannot_enforce_are_noted_where_our_firewall_does_not_se
         return [(note.file, note.path) for note in notes]
 
     assert noted() == noted(inside=True, host=False) == []
-    assert noted(inside=False, host=True) == [("a", "spec.allow[1]"), ("b", "spec.egressDeny[0]")]
+    assert noted(inside=False, host=True) == [("a", "spec.allow[1]")]
+    # Without default deny, it does not help that a denial keeps addresses out of the sets.
+    texts[1:] = [("c", native("c", "  deny: [10.0.0.0/8]"))]
+    assert noted(inside=False, host=True) == [("c", "spec.deny[0]")]
 
 
 # --- what is remembered

@@ -603,7 +603,9 @@ class Case:
     async def _firewall_facts(self, private: Sequence[bytes]) -> tuple[FirewallFacts, _Path]:
         """Return what becomes of the connection. `private` is the result of `_unpermitted_addresses`."""
         state, plan, endpoint = self._state, self._state.plan, self._endpoint
-        connections = judge.enforced(plan.policy.connections(endpoint), governed=plan.governs(endpoint))
+        connections = judge.enforced(
+            plan.policy.connections(endpoint), governed=plan.governs(endpoint), grants=self._grants.grants
+        )
         decided, path = await self._decide(connections)
         # The private addresses were stripped from the answer, so `_decide` has not judged them.
         if private and not self._found.address:
@@ -809,6 +811,7 @@ class Case:
         if not answer.passes:
             return facts
         port = port or answer.port or judge.HTTPS
+        facts = replace(facts, barred="")  # A denial only keeps an address out of the sets.
         if is_meant_to_pass or facts.free:
             return replace(facts, accepted_on=port)
         return replace(facts, free=f"it is in none of your sets, but your rules accept it {on_port(port)}")

@@ -897,7 +897,7 @@ def explain_by_files(
 ) -> Explained:
     """Explain a name by the policy alone, without its addresses; return the explanation and the evidence."""
     grants = judge.usable(policy.view(endpoint).grants(target.name).grants, governed=governed)
-    connections = judge.enforced(policy.connections(endpoint), governed=governed)
+    connections = judge.enforced(policy.connections(endpoint), governed=governed, grants=grants)
     decision, exceptions = judge.of_name(connections, endpoint.versions, target.port, grants, target.name)
     firewall = replace(decision_facts(decision, grants, target.port), free=freedom(policy, endpoint))
     # The files have no addresses of the name, so an arbitrary public address stands for them.

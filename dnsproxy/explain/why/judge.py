@@ -34,10 +34,16 @@ def rule_place(rule: Rule) -> str:
     return f"{rule.policy} {rule.path}" + (f" ({rule.place})" if rule.line else "")
 
 
-def enforced(connections: Connections, *, governed: bool) -> Connections:
-    """Return the part of a policy that affects packets. `governed` means that our firewall filters them."""
+def enforced(connections: Connections, *, governed: bool, grants: Iterable[Grant] = ()) -> Connections:
+    """Return the part of a policy that affects packets. `governed` means that our firewall filters them.
+
+    `grants` are those of the name that a question is about.
+    """
     if not governed:  # The user's rules see only the sets, which have nothing but the addresses of names.
-        return connections._replace(denied=(), opened=(), checked=())
+        denied = connections.denied_in_sets
+        if any(grant.ports is None for grant in grants):  # A set cannot leave single ports of an address out.
+            denied = tuple(denial for denial in denied if denial.every_port)
+        return connections._replace(denied=denied, opened=(), checked=())
     if connections.audited:
         return connections._replace(denied=connections.despite_audit, opened=(), checked=(), restricted=False)
     return connections

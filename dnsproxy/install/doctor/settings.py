@@ -35,7 +35,7 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
     from dnsproxy.install import service
     from dnsproxy.linux import host
     from dnsproxy.rules.statements import lists_of
-    from dnsproxy.sources import files, folder, host_addresses, name_checks, units
+    from dnsproxy.sources import files, folder, host_addresses, name_checks, set_limits, units
 
     faults, notes = checked_settings(settings) if settings else ([], [])
     try:
@@ -53,6 +53,7 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
     if settings:
         faults += unit_faults(settings, table)
         faults += name_checks.uncheckable(settings, table.host, policy)
+        faults += set_limits.unenforced(settings, table, policy).values()
         loaded = files.Loaded(table, policy, records, notes=())
         faults += files.meant_for_host(settings, loaded)
         local = host.read()

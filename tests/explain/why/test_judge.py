@@ -96,11 +96,14 @@ def test_a_name_without_a_port_is_allowed_if_any_port_is():
     assert why("toCIDR: [93.184.0.0/16]" + ssh, "api.example.com")[0].fine
 
 
-def test_a_denial_of_addresses_has_no_effect_under_the_users_rules():
+def test_a_denial_counts_under_the_users_rules_as_far_as_the_sets_can_express_it():
     denial = "\n  egressDeny: [{toEntities: [world], toPorts: [{ports: [{port: '443'}]}]}]"
     peers = "toFQDNs: [{matchPattern: '*'}]" + denial
     assert not why(peers)[0].fine
-    assert why(peers, governed=False)[0].fine
+    assert not why(peers, governed=False)[0].fine
+    on_all_ports = peers.replace(denial, "\n  - toFQDNs: [{matchPattern: '*'}]" + denial)
+    assert not why(on_all_ports)[0].fine
+    assert why(on_all_ports, governed=False)[0].fine
 
 
 def why_under(spec, target="api.example.com", addresses='10.10.0.11, "fd10::11"'):

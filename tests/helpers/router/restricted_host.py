@@ -76,7 +76,7 @@ class RestrictedHost:
     """The host, with servers on some ports of every address."""
 
     def __init__(self, site, way, stack):
-        self.site, self.machine = site, site.router
+        self.site, self.machine, self.way = site, site.router, way
         self.rules, settings, self.sets = WAYS[way](site)
         site.nsd({"example.com": ZONE})
         site.router.route("default", "192.0.2.53")  # Without it, `status` cannot judge the rules.
