@@ -16,16 +16,24 @@ REPORT: Final = f"limit rate 10/second burst 100 packets log group {LOG_GROUP}"
 # again, so it ends when its name is denied. Other connections, such as an SSH login, are never judged again.
 _LABEL: Final = 53
 SET_LABEL: Final = f"ct label set {_LABEL}"
+_LACKS_LABEL: Final = f"ct label & {_LABEL} != {_LABEL}"  # Other programs may set labels of their own.
 OPEN_CONNECTIONS: Final = (
-    f"ct state established ct label != {_LABEL} accept",
+    f"ct state established {_LACKS_LABEL} accept",
     "ct state related accept",
     "ct direction reply accept",  # The server of a labelled connection may be a restricted client too.
 )
-# After `flush ruleset`, the sets are empty for a moment. A dropped packet is sent again; a reset is final.
+# After `flush ruleset`, the sets are empty for a moment. TCP sends a dropped packet again, but a reset is
+# final. It never gets one, because a saved ruleset brings `just_loaded` back empty. A program that uses UDP
+# sees even a dropped packet as an error, so its packets pass while that set has its elements.
 JUST_LOADED: Final = "set just_loaded { type inet_proto; timeout 20s; elements = { tcp, udp }; }"
-_AWAIT_REFILL: Final = f"ct label {_LABEL} meta l4proto @just_loaded drop"
+_AWAIT_REFILL: Final = (
+    f"ct label {_LABEL} meta l4proto tcp drop",
+    f"ct label {_LABEL} meta l4proto @just_loaded accept",
+)
+# The kernel takes a connection for new if it is older than the rules, or than a `conntrack -F`.
+_IS_UNKNOWN: Final = "ct state new tcp flags & (syn | ack) == ack"
 # Without the reset, a program of this host would notice the refusal only after a second.
-REFUSAL: Final = _AWAIT_REFILL, REPORT, "meta l4proto tcp reject with tcp reset", "reject"
+REFUSAL: Final = *_AWAIT_REFILL, REPORT, "meta l4proto tcp reject with tcp reset", "reject"
 _IS_QUERY: Final = "meta l4proto { tcp, udp } th dport 53"
 REDIRECT: Final = f"{_IS_QUERY} redirect"
 KEEPS_DNS: Final = "DNS keeps working, whatever rewrites resolv.conf"
@@ -124,8 +132,8 @@ def end_of_output(family: str) -> list[str]:
     """Return the last rules of a chain that restricts this host, as docs/sets.md has them."""
     dhcp = ", ".join(f"{source} . {target}" for source, target in upkeep.DHCP_PORTS)
     admitted = [
-        # The kernel takes a connection for new if it is older than the rules, such as an SSH session.
-        "ct state new tcp flags & (syn | ack) == ack",
+        f"{_IS_UNKNOWN} tcp sport < 32768",  # Clients have higher ports, so this host is the server.
+        f"{_IS_UNKNOWN} meta l4proto @just_loaded",  # At other times, it may be that of a removed name.
         f"udp sport . udp dport {{ {dhcp} }}",
     ]
     if family != "ip":
@@ -137,8 +145,9 @@ def end_of_output(family: str) -> list[str]:
 
 def without_labels(rules: str) -> str:
     """Return a text of rules for a kernel without conntrack labels. Open connections then go on."""
-    rules = rules.replace(_AWAIT_REFILL, f"# {_AWAIT_REFILL}")
-    return rules.replace(f" {SET_LABEL}", "").replace(f" ct label != {_LABEL}", "")
+    for rule in _AWAIT_REFILL:
+        rules = rules.replace(rule, f"# {rule}")
+    return rules.replace(f" {SET_LABEL}", "").replace(f" {_LACKS_LABEL}", "")
 
 
 def redirecting_chain(family: str, mark: int) -> str:

@@ -1,12 +1,16 @@
 """Under each set of restricting rules that we ship or print, a connection lasts as long as its name."""
 
+import re
+import select
 import socket
+import subprocess
 from contextlib import closing, contextmanager
 from typing import NamedTuple
 
 import pytest
 import yaml
 from e2e.test_own_sets import QUICK, stop_server
+from helpers import needs
 from helpers.guides.sets_guide import CONTAINER, RESTRICT, block
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
@@ -19,6 +23,10 @@ pytestmark = pytest.mark.kernel
 KEPT, DENIED, DENIED6, MOVED = "198.51.100.1", "198.51.100.2", "2001:db8:1::2", "198.51.100.3"
 ZONE = f"kept 1 A {KEPT}\ndenied A {DENIED}\ndenied AAAA {DENIED6}"
 FILE = setups.fill("dnsproxy-rules.nft", mark=53)
+TCP_CLOSE = 7
+OTHER_LABEL = (
+    "table inet other { chain labels { type filter hook %s priority -10; ct state new ct label set 100; }; }"
+)
 
 
 class Rules(NamedTuple):
@@ -79,6 +87,10 @@ class Restricted:
     def skip_time_after_load(self):
         self.site.router.run("nft", f"flush set inet {self.rules.table} just_loaded")
 
+    def forget_connections(self):
+        needs.programs("conntrack")
+        self.site.router.run("conntrack", "-F")
+
     def sets(self):
         return self.site.router.run("nft", f"list table inet {self.rules.table}").stdout
 
@@ -102,22 +114,26 @@ def restricted(rules):
 
 
 def carries_data(near, far):
-    """Tell whether both directions work. If not, the connection was reset, and nothing has got out."""
+    """Tell whether both directions work. If not, the connection was reset or stalls, and nothing got out."""
+
+    def has_arrived():
+        return bool(select.select([far], [], [], 0)[0])
+
+    def is_cut():
+        state, _, _, _, backoff = near.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 5)
+        return state == TCP_CLOSE or backoff >= 2  # It has sent the data again in vain.
+
     near.sendall(b"ping")
-    try:
-        far.sendall(b"pong")
-        near.recv(9)
-        near.sendall(b"ping")
-    except (ConnectionResetError, BrokenPipeError):
-        far.setblocking(False)
-        with pytest.raises((BlockingIOError, ConnectionResetError)):
-            far.recv(9)
+    wait_for(lambda: has_arrived() or is_cut(), "the fate of the data")
+    if not has_arrived():
         return False
-    return far.recv(8, socket.MSG_WAITALL).startswith(b"ping")
+    assert far.recv(9) == b"ping"
+    far.sendall(b"pong")
+    return near.recv(9) == b"pong"
 
 
 @each_ruleset
-def test_a_connection_is_reset_when_its_name_is_removed(rules):
+def test_a_connection_ends_when_its_name_is_removed(rules):
     with (
         restricted(rules) as client,
         client.connection("kept", KEPT) as kept,
@@ -127,6 +143,100 @@ def test_a_connection_is_reset_when_its_name_is_removed(rules):
         client.skip_time_after_load()
         client.allow_only("kept.example.com")
         assert [carries_data(*each) for each in (kept, denied, denied6)] == [True, False, False]
+
+
+@each_ruleset
+def test_a_connection_ends_beside_the_label_of_another_program(rules):
+    with restricted(rules) as client:
+        client.site.router.run("nft", OTHER_LABEL % ("output" if rules.is_host else "forward"))
+        with client.connection("kept", KEPT) as kept, client.connection("denied", DENIED) as denied:
+            client.allow_only("kept.example.com")
+            assert [carries_data(*each) for each in (kept, denied)] == [True, False]
+
+
+@each_ruleset
+def test_a_connection_ends_whenever_the_kernel_forgets_it(rules):
+    with (
+        restricted(rules) as client,
+        client.connection("kept", KEPT) as kept,
+        client.connection("denied", DENIED) as used_again,
+        client.connection("denied", DENIED) as idle,
+        client.connection("denied", DENIED) as stalled,
+    ):
+        client.skip_time_after_load()
+        client.forget_connections()
+        assert all(carries_data(*each) for each in (kept, used_again, stalled))
+        client.allow_only("kept.example.com")
+        assert [carries_data(*each) for each in (kept, used_again, idle, stalled)] == [True] + [False] * 3
+
+        client.forget_connections()
+        near, far = stalled
+        wait_for(lambda: near.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == TCP_CLOSE, "the reset")
+        assert select.select([far], [], [], 0)[0] == []
+
+
+@pytest.mark.parametrize("rules", [HOST, RULES["own table"]], ids=["init sets", "own table"])
+def test_a_login_and_a_connection_from_before_the_load_go_on_though_the_kernel_forgets_them(rules):
+    with restricted(rules) as host, host.machine.call(lambda: socket.create_server(("", 22))) as sshd:
+        login = host.site.world.call(lambda: socket.create_connection(("192.0.2.1", 22), 9, (MOVED, 0)))
+        with login, sshd.accept()[0] as served:
+            with host.connection("denied", DENIED) as older:
+                host.allow_only("kept.example.com")
+                host.forget_connections()
+                host.load()
+                assert carries_data(*older)
+            host.skip_time_after_load()
+            host.forget_connections()
+            assert carries_data(served, login)
+
+
+@each_ruleset
+def test_a_download_goes_on_while_a_load_has_left_the_sets_empty(rules):
+    with restricted(rules) as client:
+        site = client.site
+        client.skip_time_after_load()
+        saved = site.router.run("nft", "list ruleset").stdout
+        with (
+            client.connection("kept", KEPT) as (near, far),
+            client.machine.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as sender,
+            site.world.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as receiver,
+        ):
+            receiver.bind((KEPT, 443))
+            sender.settimeout(PATIENCE)
+            sender.connect((KEPT, 443))
+
+            def send_datagram():
+                sender.send(b"quic")
+                ready, _, _ = select.select([receiver, sender], [], [], PATIENCE)
+                if receiver in ready:  # Otherwise the sender has got an error.
+                    receiver.sendto(*receiver.recvfrom(9))
+                return sender.recv(9)
+
+            assert send_datagram() == b"quic"
+            site.stop()
+            client.load()
+            assert send_datagram() == b"quic"
+            client.skip_time_after_load()
+            with pytest.raises(OSError, match=r"not permitted|refused|No route"):
+                send_datagram()
+
+            site.router.run("nft", "-f", "-", stdin=f"flush ruleset\n{saved}")
+            near.sendall(b"late")
+            site.start()
+            assert far.recv(4) == b"late"
+
+
+@each_ruleset
+def test_the_command_for_a_kernel_without_labels_leaves_rules_that_restrict(rules, tmp_path):
+    (file := tmp_path / "rules.nft").write_text(rules.text)
+    subprocess.run(["sh", "-ec", block("How a connection ends", "sh").replace("FILE", str(file))], check=True)
+    assert "ct label" not in re.sub("#.*", "", file.read_text())
+    with (
+        restricted(rules._replace(text=file.read_text())) as client,
+        client.connection("kept", KEPT),
+        pytest.raises(ConnectionRefusedError),
+    ):
+        sites.open_connection(client.machine, MOVED)
 
 
 def test_a_connection_ends_with_its_grant():

@@ -42,6 +42,7 @@ def test_a_connection_outlasts_other_ports_of_its_entry_a_flush_a_restart_and_a_
             assert host.edit(f"allow: [{{name: one.example.com, ports: {ports}}}]") == ""
             assert_alive()
         host.load()
+        host.await_refill()
         assert_alive()
         restart(host)
         assert_alive()
@@ -58,7 +59,7 @@ def test_a_saved_ruleset_brings_back_no_revoked_port_and_keeps_the_users_element
     saved = host.machine.run("nft", "list ruleset").stdout
     assert host.edit("allow: [{name: one.example.com, ports: [ping]}]") == ""
     host.load(saved)
-    host.site.admin("POST", "/v1/sets/resync")
+    host.await_refill()
     assert (host.open_services(ONE), host.open_services(ONE6)) == ({"22/tcp", "ping"}, {"ping"})
 
 
@@ -97,7 +98,7 @@ def test_status_fails_if_the_setting_and_the_rules_disagree(host):
 
     host.load()
     restart(host, with_ports=[])
-    host.site.admin("POST", "/v1/sets/resync")
+    host.await_refill()
     assert host.open_services(ONE) == ALL
     code, said = host.dnsproxy("status")
     assert code == 1
@@ -122,9 +123,10 @@ def test_the_rules_of_the_last_release_work_as_before_until_the_user_switches():
                     "\t\tip6 daddr @allowed6 ", f"{rules}\t\tip6 daddr @allowed6 "
                 )
             )
+            host.await_refill()
             assert carries_data(*connection)
             restart(host, with_ports=SETS)
-            host.site.admin("POST", "/v1/sets/resync")
+            host.await_refill()
             assert carries_data(*connection)
         assert (host.open_services(ONE), host.open_services(ONE6)) == (WEB, WEB)
         assert host.dnsproxy("status")[0] == 0

@@ -346,7 +346,7 @@ def test_the_file_of_rules_has_the_lines_that_an_own_table_gets():
     of_chain = []
     for chain in redirect, zone:
         of_chain += chain.partition("{ ")[2].partition("; }")[0].split("; ")
-    for line in *declarations, *of_chain, *rules, *rule_lines.OPEN_CONNECTIONS, *rule_lines.REFUSAL[:2]:
+    for line in *declarations, *of_chain, *rules, *rule_lines.end_of_output("inet")[:-2]:
         assert line.partition("   #")[0] in template
 
 

@@ -67,4 +67,6 @@ def test_loading_again_keeps_the_addresses_and_a_closed_address_ends_its_connect
         net.router.run("nft", "flush set inet dnsproxy just_loaded")
         change(net, "delete", f"addr{version}", SERVER[version])
         assert ask(net.ci, SERVER[version]) == "refused"
-        assert again(stream) == "refused"
+        stream.settimeout(0.3)  # Its packets are dropped, so no time would be long enough.
+        with pytest.raises(TimeoutError):
+            again(stream)

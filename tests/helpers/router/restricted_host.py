@@ -14,7 +14,7 @@ import yaml
 
 from dnsproxy.install import sets_setup, setups
 from helpers.guides.sets_guide import RESTRICT, block
-from helpers.patience import PATIENCE
+from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 from helpers.router.firewall_world import control_group
 
@@ -97,6 +97,9 @@ class RestrictedHost:
         """Load rules as nftables.service does, by default those of the way."""
         if rules := rules or self.rules:
             self.machine.run("nft", "-f", "-", stdin=f"flush ruleset\n{rules}")
+
+    def await_refill(self):
+        wait_for(lambda: self.ask_daemon("POST", "/v1/sets/resync")[0] == 200, "the refill of the sets")
 
     def write_policy(self, text):
         sets = f"set: {json.dumps(self.sets)}\n" if self.sets else ""
