@@ -4,16 +4,18 @@ import re
 import select
 import socket
 import subprocess
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from typing import NamedTuple
 
 import pytest
 import yaml
+from e2e.test_firewall import reaches
 from e2e.test_own_sets import QUICK, stop_server
 from helpers import needs
 from helpers.guides.sets_guide import CONTAINER, RESTRICT, block
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
+from helpers.router.restricted_host import pings
 
 from dnsproxy.firewall import rule_lines
 from dnsproxy.install import sets_setup, setups
@@ -237,6 +239,26 @@ def test_the_command_for_a_kernel_without_labels_leaves_rules_that_restrict(rule
         pytest.raises(ConnectionRefusedError),
     ):
         sites.open_connection(client.machine, MOVED)
+
+
+@pytest.mark.parametrize("name", ["containers", "example.nft"])
+def test_a_client_reaches_only_dns_dhcp_and_ping_of_the_host(name):
+    with restricted(RULES[name]) as client, ExitStack() as stack:
+        site, both = client.site, {"family": socket.AF_INET6, "dualstack_ipv6": True}
+        for machine in site.router, site.client:
+            stack.enter_context(machine.call(lambda: socket.create_server(("::", 22), **both)))
+        dhcp = stack.enter_context(site.router.call(lambda: socket.socket(type=socket.SOCK_DGRAM)))
+        dhcp.bind(("", 67))
+        dhcp.settimeout(PATIENCE)
+
+        for address in "10.1.0.1", "fd00:1::1", "192.0.2.1":
+            assert not reaches(site.client, address, 22)
+            assert pings(site.client, address)
+        assert reaches(site.client, "10.1.0.1", 53)
+        site.client.run("bash", "-c", "echo -n lease >/dev/udp/10.1.0.1/67")
+        assert dhcp.recv(9) == b"lease"
+        assert reaches(site.other, "10.2.0.1", 22)
+        assert reaches(site.router, "fd00:1::5", 22)
 
 
 def test_a_connection_ends_with_its_grant():

@@ -27,9 +27,8 @@ def net(network):
 
 def load(net):
     rules = SAMPLE_RULES.read_text().replace(SAMPLE_MAC, mac_of(net.ci))
-    net.router.run(
-        "nft", "-f", "-", stdin=rules.replace("th dport 53 redirect", "th dport 53 redirect to :5353")
-    )
+    rules = rules.replace("th dport 53 redirect", "th dport 53 redirect to :5353")
+    net.router.run("nft", "-f", "-", stdin=rules.replace("th dport 53 accept", "th dport 5353 accept"))
 
 
 def change(net, verb, name, element):

@@ -133,7 +133,7 @@ class RestrictedHost:
         """Return what arrives at an address, as words such as `443/tcp` and `ping`."""
         found = {f"{port}/tcp" for port in TCP_PORTS if self._connects(address, port)}
         found |= {f"{port}/udp" for port in UDP_PORTS if self._delivers(address, port)}
-        return found | ({"ping"} if self._pings(address) else set())
+        return found | ({"ping"} if pings(self.machine, address) else set())
 
     def _connects(self, address, port):
         try:
@@ -154,36 +154,38 @@ class RestrictedHost:
             far.settimeout(PATIENCE)
             yield near, far
 
-    def socket_for(self, address, kind, protocol=0):
-        family = socket.AF_INET6 if ":" in address else socket.AF_INET
-        made = self.machine.call(lambda: socket.socket(family, kind, protocol))
-        made.settimeout(PATIENCE)
-        return made
-
     def _delivers(self, address, port):
-        with self.socket_for(address, socket.SOCK_DGRAM) as sender:
-            return self.delivers_from(sender, address, port)
-
-    def delivers_from(self, sender, address, port):
         """Tell whether a datagram arrives. The kernel tells its sender if the rules refuse or drop it."""
-        try:
-            sender.sendto(b"data", (address, port))
-        except PermissionError:
-            return False
-        return self._receivers[port].recv(9) == b"data"
-
-    def _pings(self, address):
-        # The kernel fills in the checksum only for IPv6, and passes the IP header on only for IPv4.
-        is_ipv6 = ":" in address
-        request = bytes.fromhex("8000 0000 0000 0001" if is_ipv6 else "0800 f7fe 0000 0001")
-        with self.socket_for(address, socket.SOCK_RAW, 58 if is_ipv6 else 1) as sender:
-            sender.connect((address, 0))
+        with _socket_for(self.machine, address, socket.SOCK_DGRAM) as sender:
             try:
-                sender.send(request)
+                sender.sendto(b"data", (address, port))
             except PermissionError:
                 return False
-            reply = sender.recv(99)
-        return reply[0] == 129 if is_ipv6 else reply[20] == 0
+        return self._receivers[port].recv(9) == b"data"
+
+
+def pings(machine, address):
+    """Tell whether a ping is answered, or is refused by the rules of its sender."""
+    # The kernel fills in the checksum only for IPv6, and passes the IP header on only for IPv4.
+    is_ipv6 = ":" in address
+    request = bytes.fromhex("8000 0000 0000 0001" if is_ipv6 else "0800 f7fe 0000 0001")
+    with _socket_for(machine, address, socket.SOCK_RAW, 58 if is_ipv6 else 1) as sender:
+        sender.connect((address, 0))
+        try:
+            sender.send(request)
+        except PermissionError:
+            return False
+        offset, reply = (0, 129) if is_ipv6 else (20, 0)
+        while sender.recv(999)[offset] != reply:  # Neighbour discovery arrives here too.
+            pass
+    return True
+
+
+def _socket_for(machine, address, kind, protocol=0):
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    made = machine.call(lambda: socket.socket(family, kind, protocol))
+    made.settimeout(PATIENCE)
+    return made
 
 
 @contextmanager
