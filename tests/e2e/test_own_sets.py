@@ -250,6 +250,9 @@ def test_route_names_through_a_vpn(site, guide):
         wait_for(lambda: all(map(is_tunnelled, routed)))
         assert not any(map(is_tunnelled, others))
 
+    site.router.run("ip", "link", "delete", "wg0")
+    assert [reaches(site.client, address) for address in routed + others] == [False] * 3 + [True] * 2
+
 
 def test_the_vpn_recipe_denies_the_names_by_which_devices_switch_to_encrypted_dns(site):
     site.nsd({"example.com": ZONE, "icloud.com": "mask A 198.51.100.11"})

@@ -5,7 +5,7 @@ from helpers.commands import program
 from helpers.guides.sets_guide import VPN, block, blocks
 from helpers.patience import wait_for
 from helpers.router import pihole
-from helpers.router.home import BY_BLUE, BY_RED, PIHOLE, PROXY, RED, ask, connects, native
+from helpers.router.home import BY_BLUE, BY_RED, BY_UPSTREAM, PIHOLE, PROXY, RED, ask, connects, native
 from helpers.router.home import home as make_home
 
 pytestmark = pytest.mark.kernel
@@ -148,7 +148,7 @@ def test_the_vpn_recipe_opens_nothing_for_a_restricted_device(home):
     follow_vpn_recipe(home, policy=native("app", "*.good.test:80"))
     assert ask(home.guest, "video.example.com", PROXY) == BY_RED
     assert is_routed(home, BY_RED)
-    assert connects(home.guest, BY_RED)
+    assert connects(home.guest, BY_UPSTREAM)  # There is no tunnel for the routed address.
     assert ask(home.app, "video.example.com", PROXY) == "NXDOMAIN"
     assert ask(home.app, "other.example.com", PROXY) == "NXDOMAIN"
     assert not connects(home.app, BY_RED)

@@ -157,7 +157,7 @@ def test_the_recipes_beside_other_uses(box, order):
             host.sh("dnsproxy learn host --apply")
     host.reboot()
     host.assert_restricted(USUAL)
-    assert host.tv_reaches(VIDEO, OTHER, SITES[LATER]) == [True] * 3
+    assert host.tv_reaches(VIDEO, OTHER, SITES[LATER]) == [False, True, True]  # There is no tunnel.
     wait_for(lambda: SITES[HOME] in host.sh("nft list table inet admit"), "the followed name")
     for table, name in ("vpn", VIDEO), ("admit", HOME):
         assert re.findall(r"93\.184[\d.]+", host.sh(f"nft list table inet {table}")) == [SITES[name]]
