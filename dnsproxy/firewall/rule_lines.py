@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.firewall import upkeep
 from dnsproxy.firewall.endpoint import LOG_GROUP
+from dnsproxy.linux.labels import ADMITTED_BIT
 from dnsproxy.namemanager.elements import TWIN_SUFFIX
 
 if TYPE_CHECKING:
@@ -14,7 +15,7 @@ if TYPE_CHECKING:
 REPORT: Final = f"limit rate 10/second burst 100 packets log group {LOG_GROUP}"
 # A connection that a set has admitted gets this conntrack label. Its later packets pass through all rules
 # again, so it ends when its name is denied. Other connections, such as an SSH login, are never judged again.
-_LABEL: Final = 53
+_LABEL: Final = ADMITTED_BIT
 SET_LABEL: Final = f"ct label set {_LABEL}"
 _LACKS_LABEL: Final = f"ct label & {_LABEL} != {_LABEL}"  # Other programs may set labels of their own.
 OPEN_CONNECTIONS: Final = (

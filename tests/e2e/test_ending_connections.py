@@ -93,6 +93,9 @@ class Restricted:
         needs.programs("conntrack")
         self.site.router.run("conntrack", "-F")
 
+    def accept(self):
+        return self._listener.accept()[0]
+
     def sets(self):
         return self.site.router.run("nft", f"list table inet {self.rules.table}").stdout
 
@@ -101,7 +104,7 @@ class Restricted:
         """Look a name up, and yield both ends of a connection to one of its addresses."""
         name += ".example.com"
         self.machine.run("dig", "@127.0.0.1" if self.rules.is_host else "@10.1.0.1", name, "A", name, "AAAA")
-        with closing(sites.open_connection(self.machine, address)) as near, self._listener.accept()[0] as far:
+        with closing(sites.open_connection(self.machine, address)) as near, self.accept() as far:
             near.settimeout(PATIENCE)
             far.settimeout(PATIENCE)
             assert carries_data(near, far)
@@ -331,3 +334,23 @@ def test_a_connection_to_a_followed_name_outlasts_a_change_of_its_address():
             assert carries_data(*connection)
 
         wait_for(lambda: host.site.look() or KEPT not in host.sets(), "the end of the first address")
+
+
+def test_an_address_stays_while_a_device_uses_it_that_the_hosts_set_has_admitted():
+    """The device asks a resolver on the router, so the lookup is the host's."""
+    with restricted(RULES["containers"]._replace(is_host=True)) as router:
+        site = router.site
+        site.stop()
+        site.amend(cache={"renew": False})
+        site.start()
+        site.router.run("dig", "@127.0.0.1", "kept.example.com")
+        with sites.open_connection(site.client, KEPT) as near, router.accept() as far:
+            site.wait_for_collected(lambda: KEPT in site.zombies(), "the end of the lease")
+            site.look(passes=2)
+            site.collect()
+            assert carries_data(near, far)
+        # The connection of a device that the rules do not restrict keeps nothing open.
+        with sites.open_connection(site.other, KEPT), router.accept():
+            site.wait_for_collected(
+                lambda: site.look() or KEPT not in router.sets(), "the end of the address"
+            )
