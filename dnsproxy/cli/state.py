@@ -116,8 +116,8 @@ def reload(admin: Admin) -> None:
     """Reload the settings and policies.
 
     Waits until they are in effect. If one of them has an error, it keeps the previous configuration and exits
-    with 3. It exits with 1 if the kernel rejects the new rules. An error in a DynDNS document does not fail
-    the proxy's reload; `dnsproxy check` finds it.
+    with 3. It exits with 1 if the kernel rejects the new rules, or lacks a set that the edit adds. An error
+    in a DynDNS document does not fail the proxy's reload; `dnsproxy check` finds it.
     """
     reloaded = admin.post("/v1/reload")
     if settings := reloaded.get("needs-restart"):

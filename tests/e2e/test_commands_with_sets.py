@@ -257,17 +257,45 @@ def test_a_grant_advises_no_name_check_since_own_rules_cannot_make_one(site):
     assert "/TLS" not in run(site, "dnsproxy allow new.example.com:443 -e host --for 1m")
 
 
+def test_a_reload_succeeds_as_soon_as_the_new_set_exists_and_also_if_it_goes_later(site):
+    policy = NATIVE.replace("MODE", "enforce")
+    start(site, policy)
+    (site.policies / "policy.yaml").write_text(policy.replace(SET, "4#inet#mine#later"))
+
+    def reload():
+        return sites.ask_admin(site.directory / "admin.sock", "POST", "/v1/reload")[0]
+
+    assert reload() == 409
+    site.router.run("nft", "add set inet mine later { type ipv4_addr; }")
+    assert reload() == 200
+    site.router.run("nft", "delete set inet mine later")
+    wait_for(lambda: "set-failing" in str(site.admin("GET", "/v1/status")["findings"]), "the finding")
+    assert reload() == 200
+
+
 @pytest.mark.parametrize("typo", ["4#inet#mine#alowed4", "4#inet#mien#allowed4", "4#ip#mine#allowed4"])
 def test_a_reload_names_each_set_that_fails(site, typo):
     policy = NATIVE.replace("MODE", "enforce").replace("[]", "[old.example.com]")
     start(site, policy)
     assert "note" not in run(site, "dnsproxy reload")
     (site.policies / "policy.yaml").write_text(policy.replace(f'"{SET}"', f'["{typo}", "6#inet#mine#six"]'))
-    notes = [line for line in run(site, "dnsproxy reload").splitlines() if line.startswith("note: ")]
-    assert len(notes) == 2
-    for name in typo[2:].replace("#", " "), "inet mine six":
-        assert any(f"set {name}" in note for note in notes)
+    missing = typo[2:].replace("#", " "), "inet mine six"
+    for _ in "before the daemon has noticed the edit itself", "afterwards":
+        failed = site.dnsproxy("reload", "--config", site.config, check=False)
+        assert (failed.returncode, failed.stdout) == (1, "")
+        assert all(f"set {name}" in failed.stderr for name in missing)
+        assert "The other changes apply" in failed.stderr
     assert resolve(site, "old") == []
+
+    # Neither a later edit nor a start is to blame for these sets.
+    with (site.policies / "policy.yaml").open("a") as file:
+        file.write("  resolve: [new.example.com]\n")
+    for _ in "after an edit", "after a start":
+        notes = [line for line in run(site, "dnsproxy reload").splitlines() if line.startswith("note: ")]
+        assert len(notes) == 2
+        assert all(any(f"set {name}" in note for note in notes) for name in missing)
+        site.stop()
+        site.start()
     (site.policies / "policy.yaml").write_text(policy)
     assert "note" not in run(site, "dnsproxy reload")
     assert works(site, "old")

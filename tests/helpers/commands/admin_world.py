@@ -119,6 +119,7 @@ class Files:
         self.config, self.loaded = config, loaded
         self.faults, self.problems, self.needs_restart = {}, [], []
         self.succeeded, self.ended_at = True, 999.0
+        self.new_sets = set()
         self.reloads = 0
 
     async def now(self, **_):

@@ -193,7 +193,8 @@ class Trial:
         (site.policies / "policy.yaml").write_text(
             document("EgressPolicy", "p", allow=["*.example.com"], **spec)
         )
-        site.admin("POST", "/v1/reload")
+        status, body = sites.ask_admin(site.directory / "admin.sock", "POST", "/v1/reload")
+        assert status == 200 or "sets that cannot be filled" in body["error"]  # Some policies misspell one.
         # The rules may block DNS, so the sets and the cache are filled while there are only the sets.
         only_sets = "".join(_declaration(*name.split("#")) for name in setup.sets)
         self._replace_rules(clear + only_sets)
