@@ -23,7 +23,7 @@ from dnsproxy.wire import names
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Container, Iterable, Iterator
 
 
 PROTOCOLS = {6: "tcp", 17: "udp", 132: "sctp"}  # IANA protocol numbers, as nft names them
@@ -105,6 +105,18 @@ def named_set(table: TableId, text: str, version: int) -> SetSpec | None:
 def twin_with_ports(spec: SetSpec) -> SetSpec:
     """Return the set that gets the entries with ports in place of a set that `sets.with_ports` lists."""
     return spec._replace(name=spec.name + TWIN_SUFFIX, ports=True)
+
+
+def named_sets(table: TableId, texts: Iterable[str], with_ports: Container[str]) -> Iterator[SetSpec]:
+    """Yield the sets that these values of the field `set` stand for, each followed by its twin."""
+    for text in sorted(texts):
+        for version in VERSIONS:
+            spec = named_set(table, text, version)
+            if spec is None:  # A set of the user's has only one IP version.
+                continue
+            yield spec
+            if text in with_ports:
+                yield twin_with_ports(spec)
 
 
 def key_types(spec: SetSpec) -> tuple[str, ...]:

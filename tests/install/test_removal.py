@@ -1,13 +1,17 @@
 """What a removal tells the user. tests/system/test_package.py removes a real service."""
 
 import errno
+import json
 import os
+import shutil
+from dataclasses import replace
 
 import pytest
 from helpers.guides.sets_guide import ADMIT, block
+from helpers.router.restricted_host import ADDRESSES, restricted_host
 
 from dnsproxy.errors import DnsproxyError, NetworkError
-from dnsproxy.install import removal
+from dnsproxy.install import machine, removal
 
 
 @pytest.mark.parametrize(("policy", "warns"), [(block(ADMIT, "yaml"), True), ("", False), ("a: [", False)])
@@ -33,6 +37,43 @@ def root(tmp_path, monkeypatch):
     monkeypatch.setattr(removal, "systemctl", lambda *words: None)
     monkeypatch.setattr(removal, "_lift_firewall", lambda file: False)
     return tmp_path
+
+
+@pytest.mark.parametrize(
+    ("resolvers", "listening", "warns"),
+    [
+        (["127.0.0.1"], [], True),
+        (["127.0.0.1", "10.0.0.1"], [], False),
+        (["127.0.0.1"], ["127.0.0.1"], False),
+    ],
+    ids=["only the proxy", "a second server", "another resolver in its place"],
+)
+def test_it_warns_if_the_machine_asks_only_the_stopped_proxy(root, monkeypatch, resolvers, listening, warns):
+    (root / "etc/dnsproxy").mkdir(parents=True)
+    (root / "etc/dnsproxy/dnsproxy.yaml").write_text("listen: ['127.0.0.1:53']")
+    facts = replace(machine.inspect(), resolvers=tuple(resolvers), dns_listeners=frozenset(listening))
+    monkeypatch.setattr(machine, "inspect", lambda: facts)
+    assert ("only DNS server is 127.0.0.1" in "\n".join(removal.uninstall())) == warns
+
+
+@pytest.mark.kernel
+def test_the_printed_commands_remove_our_addresses_from_the_users_sets_and_no_others(root):
+    four, six = ADDRESSES["one"]
+    with restricted_host("own table") as host:
+        assert host.edit("allow: [one.example.com:443, two.example.com]") == ""
+        host.machine.run("nft", f"add element inet filter allowed4_ports {{ {four} . tcp . 22 }}")
+        host.look_up("one")
+        host.look_up("two")
+        host.site.stop()
+        shutil.copytree(host.site.policies, root / "etc/dnsproxy/policies.d")
+        (root / "etc/dnsproxy/dnsproxy.yaml").write_text(json.dumps({"sets": {"with_ports": host.sets}}))
+
+        said = host.machine.call(lambda: list(removal.uninstall()))
+        stays = "2 elements of dnsproxy stay in your set inet filter allowed4_ports, for one.example.com."
+        assert stays in "\n".join(said)
+        host.machine.run("sh", "-ec", "\n".join(line for line in said if line.startswith("  nft ")))
+        left = [host.open_services(address) for address in (four, six, *ADDRESSES["two"])]
+        assert left == [{"22/tcp"}, set(), set(), set()]
 
 
 @pytest.mark.parametrize("is_running", [False, True])
