@@ -83,7 +83,7 @@ def test_why_knows_the_ports_and_guesses_none(host):
     for way in ("--for", "1h"), ("--save",):
         code, said = host.dnsproxy("allow", "one.example.com:22", "-e", "host", *way)
         assert code == 0
-        assert "which open only the given ports" in said
+        assert "for only the given ports" in said
     assert "accept it on port 22/tcp" in host.dnsproxy("why", "one.example.com:22")[1]
 
 
