@@ -92,7 +92,8 @@ def _read_whereabouts(stored: Mapping[str, Any]) -> Whereabouts:
         (bytes.fromhex(mac), Sighting(links[name], frozenset(map(ip_network, addresses))))
         for mac, name, addresses in stored["sightings"]
     )
-    return Whereabouts(tuple(links.values()), frozenset(sightings))
+    kept_apart = frozenset(map(frozenset, stored["kept_apart"]))
+    return Whereabouts(tuple(links.values()), frozenset(sightings), kept_apart)
 
 
 def _read_shared(stored: Mapping[str, Any]) -> dict[bytes, Proof]:
@@ -112,6 +113,7 @@ def store(directory: Path | None, known: KnownMachines) -> None:
             (mac.hex(), link.name, sorted(map(as_text, addresses)))
             for mac, (link, addresses) in known.whereabouts.sightings
         ]
+        content["kept_apart"] = sorted(map(sorted, known.whereabouts.kept_apart))
         content["shared"] = [
             (mac.hex(), [str(ip_address(address)) for address in proof.addresses], proof.time)
             for mac, proof in known.shared.items()

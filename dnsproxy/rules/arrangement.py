@@ -102,9 +102,11 @@ def _arrange(
 
 
 class _PartKey(NamedTuple):
-    """What the clients of one part have in common. All but the first field are those of a `Choice`."""
+    """What the clients of one part have in common."""
 
     certain: PolicySources
+    kept_apart: frozenset[frozenset[str]] | None  # the groups of `Whereabouts` that they are in
+    # The other fields are those of a `Choice`.
     by_mac: PolicySources
     present: PolicySources
     was_seen: bool
@@ -200,7 +202,8 @@ def _parts(directory: ClientDirectory, holder: Endpoint | ShortFile, whereabouts
         certain = by_mac = present = directory.sources_of(surroundings)
         if choice is not None:
             by_mac, present = map(directory.sources_of, (choice.by_mac, choice.present))
-        key = _PartKey(certain, by_mac, present, was_seen=choice is None or choice.was_seen)
+        groups = whereabouts.groups_of.get(as_text(client)) if whereabouts.kept_apart else None
+        key = _PartKey(certain, groups, by_mac, present, was_seen=choice is None or choice.was_seen)
         part = parts.setdefault(key, _Part(key))
         part.clients.append(client)
         part.surroundings.append(surroundings)

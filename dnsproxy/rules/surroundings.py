@@ -17,6 +17,7 @@ add their restrictions. A machine that was never seen may turn up anywhere, so e
 
 from __future__ import annotations
 
+from dataclasses import replace
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -176,7 +177,7 @@ class ClientDirectory:
                 of_link = set(enclosing(link.networks, self._lengths))
                 chosen = frozenset(network for network in known if network and network not in of_link)
                 sightings.add((mac, Sighting(link, chosen)))
-        return Whereabouts(whereabouts.links, frozenset(sightings))
+        return replace(whereabouts, sightings=frozenset(sightings))
 
     def _around_holder(
         self, client: Client, networks: Iterable[Network], *, owners_of: Iterable[Client]

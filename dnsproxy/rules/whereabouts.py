@@ -57,11 +57,22 @@ class Whereabouts:
 
     links: tuple[Link, ...] = ()
     sightings: frozenset[tuple[bytes, Sighting]] = frozenset()
+    # Groups of clients, as texts, that have a grant which the others of their file or Endpoint must not get.
+    kept_apart: frozenset[frozenset[str]] = frozenset()
 
     @cached_property
     def by_mac(self) -> dict[bytes, Sighting]:
         """The sighting of each MAC address."""
         return dict(self.sightings)
+
+    @cached_property
+    def groups_of(self) -> dict[str, frozenset[frozenset[str]]]:
+        """The groups that each client of `kept_apart` is in."""
+        groups: dict[str, frozenset[frozenset[str]]] = {}
+        for group in self.kept_apart:
+            for client in group:
+                groups[client] = groups.get(client, frozenset()) | {group}
+        return groups
 
 
 NOWHERE: Final = Whereabouts()

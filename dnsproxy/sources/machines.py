@@ -147,6 +147,11 @@ class Machines:
         in_order = sorted(wanted, key=lambda address: arrivals[address].time)
         return [NeighbourEntry(address, wanted[address], arrivals[address].interface) for address in in_order]
 
+    def keep_apart(self, groups: frozenset[frozenset[str]]) -> None:
+        """Note which clients must stay in endpoints of their own, since they have grants."""
+        self.locator.keep_apart(groups)
+        self.news.set()
+
     # -- links and routes -------------------------------------------------------------------------------
 
     def forget_links(self) -> None:
@@ -271,8 +276,7 @@ class Machines:
     def memory(self) -> MachineMemory:
         """Return what the next daemon, the rules of a boot and the commands need."""
         whereabouts = self.locator.in_force
-        if (
-            self.locator.directory is None and self.inside
-        ):  # The rules of a boot need the links to cover them.
+        # The rules of a boot need the links to cover them.
+        if self.locator.directory is None and self.inside:
             whereabouts = Whereabouts(self.locator.links())
         return MachineMemory(self.found.bindings, whereabouts, dict(self._shared.proofs))

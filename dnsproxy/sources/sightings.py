@@ -10,6 +10,7 @@ from __future__ import annotations
 import socket
 from collections import Counter, defaultdict
 from contextlib import suppress
+from dataclasses import replace
 from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -77,6 +78,7 @@ class Locator:
         self._links = {link.name: link for link in remembered.links}
         self._names: dict[int, str] | None = None  # of the interfaces by number; None if they have changed
         self._sightings = dict(remembered.sightings)
+        self._kept_apart = remembered.kept_apart
         self._changed_addresses: set[bytes] = set()  # since the sightings were brought up to date
 
         self.directory: ClientDirectory | None = None  # of the rules in force
@@ -86,6 +88,11 @@ class Locator:
     def forget_links(self) -> None:
         """Note that this host has other addresses."""
         self._names = self._latest = None
+
+    def keep_apart(self, groups: frozenset[frozenset[str]]) -> None:
+        """Note which clients must not join the others of their file or Endpoint, wherever they go."""
+        if groups != self._kept_apart:
+            self._kept_apart, self._latest = groups, None
 
     def note_change(self, address: bytes) -> bool:
         """Note that an address has another machine. Return whether that is one which is followed."""
@@ -107,7 +114,7 @@ class Locator:
         """Return where the machines of a directory are now. A thread may ask this, for rules not in force."""
         if directory is None:
             return NOWHERE
-        return Whereabouts(self.links(), frozenset(self._sighted(directory.macs).items()))
+        return Whereabouts(self.links(), frozenset(self._sighted(directory.macs).items()), self._kept_apart)
 
     def follow(self, directory: ClientDirectory | None) -> Whereabouts:
         """Return the whereabouts for rules that come into force, and follow their machines from now on."""
@@ -131,11 +138,15 @@ class Locator:
         macs = self.directory.macs if self._latest is None else self._concerned(changed) & self.directory.macs
         sighted = self._sighted(macs)
         self._sightings = self._sightings | sighted  # A thread may be reading the former one.
-        relevant = self.directory.relevant_part(Whereabouts(links, frozenset(sighted.items())))
+        relevant = self.directory.relevant_part(
+            Whereabouts(links, frozenset(sighted.items()), self._kept_apart)
+        )
         if self._latest is None:
             self._latest = relevant
         elif not relevant.sightings <= self._latest.sightings:
-            self._latest = Whereabouts(links, frozenset((self._latest.by_mac | relevant.by_mac).items()))
+            self._latest = replace(
+                relevant, sightings=frozenset((self._latest.by_mac | relevant.by_mac).items())
+            )
         return self._latest
 
     def _concerned(self, addresses: Collection[bytes]) -> set[bytes]:

@@ -390,15 +390,40 @@ def test_a_grant_ends_when_all_its_clients_have_left(router, is_stopped):
     assert (grantees(router, "10.1.0.7"), list(router.rules.grants)) == ([], [])
 
 
-def test_a_machine_that_parts_keeps_a_copy_of_the_grant_which_can_be_revoked(router):
+def test_a_grant_follows_a_machine_each_time_it_parts_and_is_revoked_whole(router):
     edit(router, guests=short("10.2.0.0/24", allow=[B]), phones=short(TV, PC, allow=[A]))
     grant(router, "10.1.0.5")
-    router.see(TV, 2, "10.2.0.5")
-    assert grantees(router, "10.1.0.20", "10.2.0.5", "10.2.0.9") == ["10.1.0.20", "10.2.0.5"]
+    for link in (2, 1, 2):
+        router.see(TV, link, address := f"10.{link}.0.5")
+        assert grantees(router, "10.1.0.20", address, "10.2.0.9") == ["10.1.0.20", address]
     _, copy = router.rules.grants
     router.run(router.rules.grants.revoke(copy, "test"))
     router.restart()
-    assert grantees(router, "10.1.0.20", "10.2.0.5") == ["10.1.0.20"]
+    assert grantees(router, "10.1.0.20", "10.2.0.5") == []
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("is_for_traveller", [False, True])
+def test_a_grant_neither_spreads_nor_ends_when_a_machine_comes_back(router, is_for_traveller, restarts):
+    edit(router, guests=short("10.2.0.0/24", allow=[B]), phones=short(TV, PC, allow=[A]))
+    router.see(TV, 2, "10.2.0.5")
+    grant(router, "10.2.0.5" if is_for_traveller else "10.1.0.20")
+    router.see(TV, 1, "10.1.0.5")
+    if restarts:
+        router.restart()
+    assert grantees(router, "10.1.0.5", "10.1.0.20") == ["10.1.0.5" if is_for_traveller else "10.1.0.20"]
+
+    router.run(router.rules.grants.revoke(*router.rules.grants, "test"))
+    router.settle()
+    assert keys(router) == {"guests", "phones"}
+
+
+def test_a_grant_does_not_spread_when_an_edit_removes_what_had_parted_a_file(router):
+    inventory = short("10.1.0.5", "10.2.0.5", allow=[])
+    edit(router, vlan=short("10.2.0.0/24", deny=[A]), inventory=inventory)
+    grant(router, "10.1.0.5")
+    edit(router, inventory=inventory)
+    assert grantees(router, "10.1.0.5", "10.2.0.5") == ["10.1.0.5"]
 
 
 def test_a_grant_leaves_the_name_of_an_endpoint_together_with_its_client(router):

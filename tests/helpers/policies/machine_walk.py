@@ -201,11 +201,11 @@ class Walk:
         link, number = self.rolls.choice(LINKS), self.rolls.choice([3, 4, 5, 6, 20, 21])
         if any((each.link, each.number) == (link, number) for each in self.machines):
             return
-        before = self._further_names(router, self.saved, apart_from=machine)
+        before = self._further_names(router, self.saved + self.granted, apart_from=machine)
         machine.link, machine.number, machine.is_on = link, number, True
         router.place(machine)
         router.await_result(self.check)
-        assert self._further_names(router, self.saved, apart_from=machine) == before
+        assert self._further_names(router, self.saved + self.granted, apart_from=machine) == before
 
     def save(self, router):
         self._allow(router, router.save, self.saved)
