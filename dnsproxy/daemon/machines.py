@@ -24,7 +24,7 @@ async def follow_machines(rules: Rulebook, state_directory: Path | None) -> None
     machines, clock = rules.machines, asyncio.get_running_loop().time
     stored = None
     with ExitStack() as stack:
-        if machines.inside:
+        if machines.searched_links:
             stack.enter_context(routes.following(lambda _: machines.forget_routes()))
         while True:
             machines.news.clear()

@@ -46,13 +46,20 @@ class MachineMemory(NamedTuple):
 class Machines:
     """The links of `firewall.inside`, or else all links. The neighbour table is followed only if needed.
 
+    `serves_links` says that machines ask the proxy although that setting is empty, as under the user's rules.
+
     `macs` is that table, as `EndpointTable` takes it. `news` is set when `investigate` has something to do,
     and `neighbours_changed` when the table has changed.
     """
 
-    def __init__(self, inside: Sequence[str] = (), memory: MachineMemory | None = None) -> None:
+    def __init__(
+        self, inside: Sequence[str] = (), memory: MachineMemory | None = None, *, serves_links: bool = False
+    ) -> None:
         memory = memory or MachineMemory()
         self.inside = inside
+        self.searched_links = inside or (
+            ["*"] if serves_links else []
+        )  # for the machines of exposed endpoints
         self.macs: dict[bytes, bytes] = {}
         self.news = asyncio.Event()
         self.neighbours_changed = asyncio.Event()
@@ -166,7 +173,7 @@ class Machines:
 
     def _read_routes(self) -> list[routes.InsideRoute]:
         if (found := self._routes) is None:
-            found = self._routes = routes.inside_routes(self.inside)
+            found = self._routes = routes.inside_routes(self.searched_links)
         return found
 
     # -- the machines of endpoints that have only IP addresses ------------------------------------------
@@ -187,7 +194,7 @@ class Machines:
         return with_additions(table, self._completed)
 
     def _exposure_of(self, table: EndpointTable, policy: Policy, local: Collection[bytes]) -> Exposure | None:
-        if not self.inside:
+        if not self.searched_links:
             return None
         addresses = map(ip_address, local)
         versions = {each.version for each in addresses if not (each.is_link_local or each.is_loopback)}
