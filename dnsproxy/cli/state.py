@@ -229,8 +229,9 @@ def endpoints_show(admin: Admin, endpoint: str, output: str, unused: float | Non
       dnsproxy endpoints show 10.1.0.5
       dnsproxy endpoints show ci-runner --unused 30d
     """
-    with suppress(ValueError):
-        endpoint = _key_of_address(admin, str(ip_address(endpoint)))
+    if _is_address(endpoint):
+        (row,) = admin.get("/v1/endpoints", endpoint=endpoint)
+        endpoint = row["endpoint-id"]
     if unused is not None:
         found = _for_output(admin, output, *_parts(admin, endpoint), "unused", seconds=int(unused))
         if output == "table":
@@ -252,9 +253,11 @@ def endpoints_show(admin: Admin, endpoint: str, output: str, unused: float | Non
     show(rules, {**RULE_COLUMNS, **USE_COLUMNS}, output)
 
 
-def _key_of_address(admin: Admin, address: str) -> str:
-    (row,) = admin.get("/v1/endpoints", endpoint=address)
-    return str(row["endpoint-id"])
+def _is_address(text: str) -> bool:
+    """Tell whether a text is an IP or a MAC address. The name of an endpoint has no colon."""
+    with suppress(ValueError):
+        return bool(ip_address(text))
+    return ":" in text and "/" not in text
 
 
 def _for_output(admin: Admin, output: str, *parts: str, **query: object) -> Any:  # noqa: ANN401 - JSON

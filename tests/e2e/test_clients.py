@@ -83,13 +83,18 @@ def test_why_explains_the_exception_and_its_advice_works(router, tv):
 
 
 def test_learn_names_the_endpoints_that_a_networks_policy_reaches(router, tv, pc):
-    router.edit(
-        files(lan=short("10.1.0.0/24", allow=[], mode="audit"), tv=document("Endpoint", "tv", macs=[tv.mac]))
+    texts = files(
+        lan=short("10.1.0.0/24", allow=[], mode="audit"), tv=document("Endpoint", "tv", macs=[tv.mac])
     )
+    router.edit(texts)
     assert router.answers(tv, 4, B)
     assert router.resolves(pc, 4, A)
     wait_for(lambda: f"{A}:443" in router.run("learn", "lan"), "the audited connection")
-    assert "get the same policy: default/tv" in router.run("learn", "lan", "--apply")
+    router.edit(texts | files(nas=document("Endpoint", "nas", addresses=["10.1.0.30"])))
+    preview = router.run("learn", "lan")
+    assert "also restricts default/nas, default/tv" in preview
+    assert "Everything that was seen" not in preview
+    assert "also restricts" in router.run("learn", "lan", "--apply")
     assert names_of(router, tv) == names_of(router, pc) == [A]
 
 
@@ -328,7 +333,57 @@ def test_check_advises_the_mac_address_in_both_forms(router):
     assert [notes.count(each) for each in ("add its MAC address", "add its `macs`")] == [1, 1]
 
 
+@pytest.mark.parametrize("client", ["10.1.0.5", "10.1.0.0/24", "10.3.0.5"])
+def test_a_denial_covers_the_other_version_without_our_firewall_too(router, tv, client):
+    router.place(peer := Machine("peer", TUNNEL, 5, None))
+    router.amend(firewall={"inside": []})
+    router.edit(files(ads=short(client, deny=[A])))
+    if client == peer.address():
+        assert "add its IPv6 addresses" in router.run("status")
+    else:
+        wait_for(lambda: not router.answers(tv, 6, A), "the denial over IPv6")
+        assert router.answers(tv, 6, B)
+        assert router.answers(peer, 6, A)
+
+
+def test_commands_take_a_mac_address_and_say_who_else_gets_a_saved_name(router, tv, pc):
+    router.edit(files(lan=short("10.1.0.0/24", allow=[A]), tv=document("Endpoint", "tv", macs=[tv.mac])))
+    assert names_of(router, tv) == names_of(router, pc) == [A]
+    assert "default/tv" in router.run("endpoints", "show", tv.mac.upper())
+    assert "default/tv" in router.run("why", B, "-e", tv.mac)
+    assert "get it too: default/tv" in router.run("allow", B, "-e", "lan", "--save")
+    assert names_of(router, tv) == [A, B]
+    assert "get it too" not in router.run("allow", C, "-e", tv.mac, "--save")
+    assert (names_of(router, tv), names_of(router, pc)) == ([A, B, C], [A, B])
+
+
+def test_the_record_of_a_machine_follows_it_to_another_name(router, tv, pc):
+    router.edit(files(guests=short("10.2.0.0/24", deny=[C]), phones=short(tv.mac, pc.mac, allow=[A])))
+    assert router.resolves(pc, 4, A)
+    tv.link = 2
+    router.place(tv)
+    assert not router.answers(tv, 4, B)
+    tv.link = 1
+    router.place(tv)
+    assert router.resolves(tv, 4, A)
+    wait_for(lambda: "default/phones-guests" not in router.endpoints(), "the return of the machine")
+    assert f"{B}." in [row.get("name") for row in router.admin("GET", "/v1/seen?endpoint=phones")]
+
+
 # -- the state of 0.13.0
+
+
+def test_0_13_0_starts_again_beside_the_rules_for_a_parted_file_with_found_machines(router, tv, tmp_path):
+    router.place(guest := Machine("guest", 2, 5, "02:00:00:00:00:07"))
+    router.edit(
+        files(inventory=short("10.1.0.5", "10.2.0.5", allow=[A]), vlan=short("10.2.0.0/24", deny=[C]))
+    )
+    wait_for(lambda: names_of(router, guest, 6) == [A], "the machine of the part")
+    router.stop()
+    router.log.unlink()
+    router.start(patch=with_code_of("8226ed9a", tmp_path))
+    wait_for(router.is_enforcing, "the rules of that release")
+    assert names_of(router, tv) == names_of(router, guest) == [A]
 
 
 @pytest.mark.parametrize("takes_over", [False, True], ids=["restart", "take-over"])

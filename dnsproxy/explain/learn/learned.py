@@ -312,7 +312,8 @@ class _Steps:
         if self.review_path is None:
             brought_back = left_out.brought_back(self.texts, self.policy, policy, endpoint)
             found += (f"Warning: {text}." for text in brought_back)
-        found += self._about_other_policies(policy)
+        cut_off = self._newly_restricted(policy)
+        found += self._about_other_policies(policy, cut_off)
         changing = list(changing_ports.find(chosen.allowable, chosen.wanted, policy, endpoint))
         found += _port_warnings(changing, endpoint, "the review" if self.review_path else "--apply")
         portless = {f"{proposal.subject}." for proposal in chosen.proposals if proposal.ports == ()}
@@ -325,15 +326,27 @@ class _Steps:
         # The user's sets may lack names if it is unclear which sets to fill, or if the policy answers
         # every name, because allowed lookups are not recorded.
         may_miss_sets = not governed and (bool(sets.obstacle) or policy.may_ask_everything(endpoint))
-        return found, not (unmet or chosen.replaced_servers or changing or unconnected or may_miss_sets)
+        may_fail = unmet or chosen.replaced_servers or changing or unconnected or cut_off
+        return found, not (may_fail or may_miss_sets)
 
-    def _about_other_policies(self, policy: Policy) -> Iterator[str]:
+    def _newly_restricted(self, policy: Policy) -> list[str]:
+        """Return the other endpoints among its clients that the new `policy` is the first to restrict."""
+        if not self.endpoint.selector_values:
+            return []
+        others = (each for each in self.running() if each.key != self.endpoint.key)
+        free = (each for each in others if not self.policy.selection(each).is_enforced)
+        return sorted(each.key for each in free if policy.selection(each).is_enforced)
+
+    def _about_other_policies(self, policy: Policy, cut_off: Sequence[str]) -> Iterator[str]:
         """Yield who else gets the new `policy`, and which files stop allowing the endpoint anything."""
         endpoint = self.endpoint
         # Only the daemon knows which MAC addresses are in a network.
         candidates = self.running() if endpoint.selector_values else self.table.endpoints
         others = [key for key in homes.alike(endpoint, candidates) if key != endpoint.key]
-        if others and endpoint.selector_values and not self.edits_policy:
+        if cut_off:
+            yield f"Warning: this policy also restricts {', '.join(cut_off)}, and has none of their names."
+            yield "  They are among its clients, but have records of their own. Learn their names first."
+        elif others and endpoint.selector_values and not self.edits_policy:
             yield f"These endpoints are among its clients, and get the same policy: {', '.join(others)}"
         elif others and not (self.edits_policy or self.review_path):
             yield f"Endpoints with the same labels get the same policy: {', '.join(others)}"

@@ -34,6 +34,7 @@ from dnsproxy.firewall.name_checks.reader import NO_NAME, NOT_HTTP, NOT_TLS
 from dnsproxy.namemanager.elements import port_text, ports_text
 from dnsproxy.proxy.budget import USED_UP
 from dnsproxy.rules import containers, icmp, own_sets
+from dnsproxy.rules.clients import as_text
 from dnsproxy.rules.compiled import Destination, Flow
 from dnsproxy.rules.default_sets import NAME_A_SET
 from dnsproxy.rules.entries import SCHEMES, to_ascii
@@ -102,12 +103,15 @@ def read_target(text: str) -> Target:
 
 
 def read_client(table: EndpointTable, text: str) -> Endpoint | str | None:
-    """Return the endpoint that a text names, or whose address it is.
+    """Return the endpoint that a text names, or whose IP or MAC address it is.
 
     An address without an endpoint is returned as it is; None: the text is neither.
     """
     if (named := table.named(text)) is not None:
         return named
+    for endpoint in table.endpoints if text.count(":") == 5 else ():
+        if text.lower() in map(as_text, endpoint.macs):
+            return endpoint
     try:
         return table.find(addresses.from_text(text)) or text
     except ValueError:
