@@ -2,6 +2,7 @@
 
 That is what it has seen on its links (sources/machines.py), and the endpoints that were added by a command
 (sources/api.py). After a boot the neighbour table is empty, so the next daemon needs the former too.
+It needs the latter if `state.db` is lost.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dnsproxy.errors import DocumentError
@@ -16,7 +18,7 @@ from dnsproxy.linux.systemd import request_saving_boot_rules
 from dnsproxy.rules.arrangement import with_all_sources
 from dnsproxy.rules.clients import as_text
 from dnsproxy.rules.whereabouts import NOWHERE, Link, Sighting, Whereabouts
-from dnsproxy.sources.api import read_endpoint
+from dnsproxy.sources.api import MEMO, Added, read_endpoint
 from dnsproxy.sources.machines import MachineMemory
 from dnsproxy.sources.shared_macs import Proof
 from dnsproxy.util.files import read_untrusted
@@ -53,13 +55,22 @@ class KnownMachines(NamedTuple):
         return MachineMemory(self.macs, self.whereabouts, self.shared)
 
     def added_endpoints(self) -> dict[Endpoint, bool]:
-        """Return each added endpoint, and whether it is timed. A damaged document spoils no others."""
+        """Return each added endpoint, and whether it is timed."""
+        return {endpoint: self.added[text] for text, endpoint in self._readable().items()}
+
+    def lasting_rows(self) -> dict[str, bytes]:
+        """Return the rows that a lost state had for the added endpoints, apart from those with an end."""
+        lasting = {text: each for text, each in self._readable().items() if not self.added[text]}
+        return {MEMO + each.key: Added(each, text, inf).stored_row() for text, each in lasting.items()}
+
+    def _readable(self) -> dict[str, Endpoint]:
+        """Return the endpoint of each added document. A damaged one spoils no others."""
         endpoints = {}
-        for text, is_timed in self.added.items():
+        for text in self.added:
             with suppress(DocumentError, *_DAMAGE):
                 endpoint = read_endpoint(json.loads(text))
                 if not endpoint.is_local:  # No command adds units or users, so such a document is forged.
-                    endpoints[endpoint] = is_timed
+                    endpoints[text] = endpoint
         return endpoints
 
 

@@ -63,6 +63,8 @@ async def read_documents(
         loaded, error_in_files = await asyncio.to_thread(last_rules.load_at_start, config)
     elif way is WayToRun.STANDALONE:
         loaded = await asyncio.to_thread(last_rules.load_files, config)
+        if loaded.held:
+            raise DocumentError(list(loaded.held))
     else:
         loaded = given or await asyncio.to_thread(load_documents, config)
     if problems := units.unusable(config, loaded.endpoints, os.geteuid()):

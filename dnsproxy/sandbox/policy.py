@@ -168,7 +168,7 @@ def _read(
         if str(path) != "-" and not path.exists():
             raise DocumentError.of(path, "does not exist; `dnsproxy exec --learn FILE` writes a first policy")
     selection = folder.named(paths, "read")
-    problems: list[Problem] = []
+    problems = list(selection.missing)
     objects = documents.read_all(selection.texts, problems, selection.notes)
     if problems:
         raise DocumentError([_with_hint(problem) for problem in problems])

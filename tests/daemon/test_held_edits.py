@@ -16,13 +16,14 @@ from helpers.router.sites import ask_admin
 
 from dnsproxy import config
 from dnsproxy.daemon.reload import Reloader
-from dnsproxy.sources.files import load_documents, opened
+from dnsproxy.sources.files import load_documents
+from dnsproxy.sources.held_files import suspicions
 from dnsproxy.sources.machines import MachineMemory, Machines
 from dnsproxy.sources.rulebook import Rulebook
 
 pytestmark = pytest.mark.network
 
-TV, CAMERA, GUEST = "127.0.0.5", "127.0.0.6", "127.0.0.128"
+TV, CAMERA, NEW, GUEST = "127.0.0.5", "127.0.0.6", "127.0.0.9", "127.0.0.128"
 ZONE = "$ORIGIN test.\n$TTL 60\n@ SOA ns me 1 60 60 60 60\nnew A 20.0.0.1\n"
 
 
@@ -186,6 +187,57 @@ def test_a_start_does_not_confirm_a_file_that_a_power_cut_has_shortened(home, is
     assert (home.resolves(client), "no longer restricts" in home.run("status").stdout) == (True, False)
 
 
+def test_only_the_held_file_waits(home):
+    (home.policies / "rest.yaml").write_text(document("Endpoint", "rest", addresses=["127.0.0.0/25"]))
+    home.post("/v1/reload")
+    assert home.resolves(NEW)
+    home.cut_off()
+    (home.policies / "new.yaml").write_text(device("new", NEW))
+    wait_for(lambda: not home.resolves(NEW), "the edit of the other file")
+    assert not home.resolves(CAMERA)
+    assert "camera.yaml: no longer restricts" in " ".join(home.run("status").stdout.split())
+    assert (home.run("reload").returncode, home.resolves(CAMERA), home.resolves(NEW)) == (0, True, False)
+
+
+@pytest.mark.parametrize("other", ["cut off", "broken"])
+def test_a_start_restricts_the_device_that_has_replaced_another(home, other):
+    (home.policies / "rest.yaml").write_text(document("Endpoint", "rest", addresses=["127.0.0.0/25"]))
+    home.post("/v1/reload")
+    home.stop()
+    (home.policies / "tv.yaml").write_text(device("tv", NEW))
+    home.cut_off()
+    if other == "broken":
+        (home.policies / "camera.yaml").write_text("kind: [")
+    for _ in range(2):
+        home.start()
+        assert [home.resolves(each) for each in (TV, NEW, CAMERA)] == [True, False, False]
+        status = home.run("status")
+        assert (status.returncode, "camera.yaml" in status.stdout, "tv.yaml" in status.stdout) == (
+            1,
+            True,
+            False,
+        )
+        home.stop()
+
+
+@pytest.mark.parametrize("damage", ["overwritten", "deleted"])
+def test_the_lasting_added_endpoints_outlive_the_state(home, damage):
+    (home.policies / "job.yaml").write_text(native("job", "www.test:443"))
+    assert home.run("reload").returncode == 0
+    for name, address, *more in ("job", NEW), ("timed", "127.0.0.10", "--for", "1h"):
+        assert home.run("endpoints", "add", name, address, "--label", "app=job", *more).returncode == 0
+    wait_for(lambda: "timed" in (home.folder / "state/last-machines.json").read_text(), "the copy")
+    home.stop()
+    for file in home.folder.glob("state/state.db*"):
+        file.unlink()
+    if damage == "overwritten":
+        (home.folder / "state/state.db").write_bytes(b"damaged" * 1000)
+    for _ in range(2):
+        home.start()
+        assert (home.resolves(NEW), home.resolves("127.0.0.10")) == (False, True)
+        home.stop()
+
+
 def test_a_start_applies_an_edit_that_frees_nobody_and_a_deletion(home):
     home.stop()
     (home.policies / "tv.yaml").write_text(device("tv", TV).replace("www.test", "new.test"))
@@ -235,7 +287,7 @@ async def test_a_mac_address_that_was_only_found_holds_no_removal_of_a_file(tmp_
         rules = Rulebook(settings.policy, before, host_addresses, machines=machines)
         assert rules.force.endpoints.named("default/tv").macs
         (tmp_path / removed).unlink()
-        assert opened(rules.beside_others(before), rules.beside_others(load_documents(settings))) == []
+        assert suspicions(rules.beside_others(before), rules.beside_others(load_documents(settings))) == []
 
 
 async def test_an_edit_during_a_save_does_not_count_as_its_own(tmp_path):

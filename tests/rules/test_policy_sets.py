@@ -8,7 +8,7 @@ from dnsproxy import config
 from dnsproxy.errors import DocumentError
 from dnsproxy.firewall.closed import is_enforced
 from dnsproxy.rules.loading import load
-from dnsproxy.sources import files, folder
+from dnsproxy.sources import files, folder, held_files
 from dnsproxy.sources.docker import labels
 from dnsproxy.sources.switched_off import Unrestricted
 from dnsproxy.wire import names
@@ -167,7 +167,7 @@ def test_a_file_that_is_cut_off_after_its_policy_for_sets_frees_nobody(tmp_path)
     (tmp_path / "host.yaml").write_text(f"{FILLING}---\n{COMPANIES['enforced']}")
     before = files.load_documents(settings)
     (tmp_path / "host.yaml").write_text(FILLING)
-    (fault,) = files.opened(before, files.load_documents(settings))
+    ((fault, _),) = held_files.suspicions(before, files.load_documents(settings))
     assert "no longer restricts" in fault.message
 
 

@@ -6,7 +6,8 @@ import pytest
 from helpers.router.home import ENDPOINTS, document, native
 
 from dnsproxy import config
-from dnsproxy.sources.files import load_documents, opened
+from dnsproxy.sources.files import load_documents
+from dnsproxy.sources.held_files import suspicions
 
 AUDITED = document(
     "EgressPolicy", "app", endpointSelector={"matchLabels": {"app": "app"}}, mode="audit", allow=[]
@@ -21,4 +22,4 @@ def test_an_endpoint_falls_back_to_audit_mode_only_if_that_is_meant(tmp_path, te
     (tmp_path / "app.yaml").write_text(native("app", "a.test"))
     before = load_documents(settings)
     (tmp_path / "app.yaml").write_text(text)
-    assert bool(opened(before, load_documents(settings))) == is_held
+    assert bool(suspicions(before, load_documents(settings))) == is_held

@@ -29,7 +29,8 @@ from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.units import SLICES, instance_name
 from dnsproxy.rules.whereabouts import Whereabouts
 from dnsproxy.sources import folder
-from dnsproxy.sources.files import no_documents, refuse_freeing
+from dnsproxy.sources.files import no_documents
+from dnsproxy.sources.held_files import held_at_start
 from dnsproxy.sources.inputs import DEFAULT_CONFIG
 from dnsproxy.sources.other_version import Exposure, with_additions
 from dnsproxy.sources.sightings import read_links
@@ -109,11 +110,11 @@ def _load_endpoints(config: Config) -> tuple[EndpointTable, dict[Endpoint, Conne
     added, whereabouts = known.added_endpoints(), known.whereabouts
     if not whereabouts.links:  # No daemon has stored them yet.
         with suppress(OSError):
-            present = read_links(config.firewall.inside).values()
-            whereabouts = Whereabouts(tuple(link for link in present if link.prefixes))
-    if loaded.fallback is not None:
-        before, after = (_beside(each, added, whereabouts) for each in (loaded.fallback, loaded))
-        refuse_freeing(config, before, after)
+            links = read_links(config.firewall.inside).values()
+            whereabouts = Whereabouts(tuple(link for link in links if link.prefixes))
+    if loaded.edit:
+        stored, present = loaded.edit
+        loaded = held_at_start(config, stored, present, lambda alone: _beside(alone, added, whereabouts))
     # The rules of a boot have no clock, so they could free an endpoint whose time is long over.
     counted = (
         each for each, is_timed in added.items() if not is_timed or closed.is_enforced(loaded.policy, each)

@@ -1,0 +1,214 @@
+"""After a start, a client is restricted if valid files say so, or if an accident has hit its file."""
+
+import asyncio
+import json
+import random
+from ipaddress import ip_address
+
+import pytest
+from helpers.router.home import document, native
+
+from dnsproxy import config
+from dnsproxy.daemon import last_rules
+from dnsproxy.errors import DocumentError
+from dnsproxy.sources.files import is_enforced, load_documents
+from dnsproxy.sources.held_files import held_back
+
+EVERYBODY = document("Endpoint", "everybody", addresses=["0.0.0.0/0"])
+DOMAIN = "apiVersion: dyndns.contrib.strato.com/v1alpha1\nkind: Domain\nspec: [\n"
+
+
+class Site:
+    def __init__(self, folder, **more):
+        self.settings = config.read(
+            json.dumps({"state": {"directory": "."}, **more}), str(folder / "settings")
+        )
+        self.policies = self.settings.policy.directory
+        self.policies.mkdir()
+
+    def write(self, **texts):
+        for name, text in texts.items():
+            (self.policies / f"{name}.yaml").write_text(text)
+
+    def start(self):
+        self.loaded, error = last_rules.load_at_start(self.settings)
+        asyncio.run(last_rules.RuleRecorder(self.settings, self.loaded).flush())
+        return str(error or "")
+
+    def restricts(self, address):
+        return is_enforced(self.loaded.policy, self.loaded.endpoints.find(ip_address(address).packed))
+
+
+@pytest.fixture
+def site(tmp_path):
+    made = Site(tmp_path, listen=["0.0.0.0:53"])
+    made.write(everybody=EVERYBODY)
+    return made
+
+
+def short(*clients):
+    return "allow: [a.test]\nclients:\n" + "".join(f"- {client}\n" for client in clients)
+
+
+@pytest.mark.parametrize("form", ["short", "long"])
+def test_a_start_applies_a_replaced_mac_address(site, form):
+    for mac in "02:00:00:00:00:05", "02:00:00:00:00:06":
+        long = document("Endpoint", "tv", macs=[mac]) + native("tv", "a.test")
+        site.write(tv=short(f'"{mac}"') if form == "short" else long)
+        assert site.start() == ""
+        assert is_enforced(
+            site.loaded.policy, site.loaded.endpoints.claims[bytes.fromhex(mac.replace(":", ""))]
+        )
+
+
+def test_a_network_that_is_cut_off_before_its_slash_is_held(site):
+    site.write(lan=short("10.1.0.0/24"))
+    site.start()
+    site.write(lan=short("10.1.0.0"))
+    assert "lan.yaml: no longer restricts" in site.start()
+    assert site.restricts("10.1.0.7")
+
+
+def test_a_typo_in_a_label_is_named_and_keeps_no_other_file_waiting(site):
+    tv = document("Endpoint", "tv", addresses=["10.0.0.5"])
+    site.write(devices=tv, policy=native("tv", "a.test"))
+    site.start()
+    site.write(devices=tv.replace("app: tv", "app: vt"), pc=short("10.0.0.6"))
+    assert site.start().endswith("correct the selector or the endpoint's labels, or delete the policy")
+    assert (site.restricts("10.0.0.5"), site.restricts("10.0.0.6")) == (True, True)
+
+
+def test_a_faulty_list_keeps_no_other_file_waiting(site):
+    (site.policies / "names.txt").write_text("a.test\n")
+    site.write(tv="clients: [10.0.0.5]\nallow: [{file: names.txt}]\n")
+    site.start()
+    (site.policies / "names.txt").unlink()
+    site.write(pc=short("10.0.0.6"))
+    assert "names.txt" in site.start()
+    assert (site.restricts("10.0.0.5"), site.restricts("10.0.0.6")) == (True, True)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "# The Domain of the television\nclients: [10.0.0.5\n",
+        "# kind: Secret\nclients: [10.0.0.5\n",
+        "clients: [10.0.0.5]\nallow: [Secret.test\n",
+        f"{DOMAIN}---\nclints: [10.0.0.5]\n",
+    ],
+)
+def test_a_syntax_error_is_left_to_dyndns_only_if_each_document_is_a_record(site, text):
+    site.write(tv=short("10.0.0.5"), record=f"# The Policy of our Endpoint\n---\n{DOMAIN}")
+    assert (site.start(), len(site.loaded.records.faults)) == ("", 1)
+    site.write(tv=text)
+    with pytest.raises(DocumentError, match=r"tv\.yaml"):
+        load_documents(site.settings)
+    assert "tv.yaml" in site.start()
+    assert site.restricts("10.0.0.5")
+
+
+@pytest.mark.parametrize("is_gone", [False, True], ids=["empty", "gone"])
+@pytest.mark.parametrize("text", [short("10.0.0.5"), "clients: [10.0.0.5]\ndeny: [a.test]\n"])
+def test_the_policies_stay_beside_docker_if_their_folder_is_not_mounted(tmp_path, text, is_gone):
+    site = Site(tmp_path, docker={})
+    site.write(tv=text, pc=short("10.0.0.6"))
+    site.start()
+    (site.policies / "pc.yaml").unlink()
+    assert (site.start(), len(site.loaded.policy.statements)) == ("", 1)
+
+    running = site.loaded
+    (site.policies / "tv.yaml").unlink()
+    if is_gone:
+        site.policies.rmdir()
+    held = held_back(site.settings, running, load_documents(site.settings, running), lambda alone: alone)
+    assert held.policy.statements == running.policy.statements
+    for _ in range(2):
+        assert "in case it is not mounted" in site.start()
+        assert len(site.loaded.policy.statements) == 1
+
+
+class Inventory:
+    """Devices whose Endpoints and policies stand in some files, and short files that list addresses."""
+
+    def __init__(self, seed):
+        self.rolls, self.unused = random.Random(seed), iter(range(1, 255))
+        self.long = {name: [] for name in "abcd"}  # each has (kind, device)
+        self.short = {name: [self._address(), self._address()] for name in "xy"}
+        self.addresses = {}
+        for _ in range(5):
+            self.add(list(self.long))
+
+    def _address(self):
+        return f"10.0.0.{next(self.unused)}"
+
+    def _put(self, item, files):
+        file = self.long[self.rolls.choice(files)]
+        file.insert(self.rolls.randint(0, len(file)), item)
+
+    def _within(self, files):
+        """Return the devices that have both documents in these files."""
+        items = [item for name in files for item in self.long[name]]
+        return [device for kind, device in items if kind == "policy" and ("endpoint", device) in items]
+
+    def add(self, files):
+        device = f"d{len(self.addresses)}"
+        self.addresses[device] = self._address()
+        self._put(("endpoint", device), files)
+        self._put(("policy", device), files)
+
+    def retire(self, files):
+        for device in self._within(files)[:1]:
+            for name in files:
+                self.long[name] = [item for item in self.long[name] if item[1] != device]
+
+    def renumber(self, files):
+        for kind, device in self.long[self.rolls.choice(files)][:1]:
+            if kind == "endpoint":
+                self.addresses[device] = self._address()
+
+    def move(self, files):
+        if file := self.long[self.rolls.choice(files)]:
+            self._put(file.pop(self.rolls.randrange(len(file))), files)
+
+    def _text(self, kind, device):
+        if kind == "policy":
+            return native(device, "a.test")
+        return document("Endpoint", device, addresses=[self.addresses[device]])
+
+    def texts(self):
+        long = {
+            name: "# devices\n" + "".join(self._text(*item) for item in items)
+            for name, items in self.long.items()
+        }
+        return long | {name: short(*clients) for name, clients in self.short.items()}
+
+    def restricted(self):
+        listed = [client for clients in self.short.values() for client in clients]
+        return {*listed, *(self.addresses[device] for device in self._within(self.long))}
+
+
+# With the last seeds, a device gets another address, and its policy is in the file that is cut off.
+@pytest.mark.parametrize("seed", [*range(30), 40, 124, 551])
+def test_no_edit_and_no_accident_frees_a_client_at_a_start(site, seed):
+    inventory = Inventory(seed)
+    rolls = inventory.rolls
+    site.write(**inventory.texts())
+    assert site.start() == ""
+
+    # One file of each form has an accident, and the others are edited.
+    long_victim, *edited = rolls.sample(list(inventory.long), k=4)
+    for _ in range(rolls.randint(1, 5)):
+        rolls.choice([inventory.add, inventory.retire, inventory.renumber, inventory.move])(edited)
+    if rolls.random() < 0.5:
+        inventory.short["x"][0] = inventory._address()
+    expected = inventory.restricted()
+    inventory.long[long_victim] = inventory.long[long_victim][: rolls.randint(0, 2)]
+    inventory.short["y"].pop()
+    texts = inventory.texts()
+    for victim in long_victim, "y":
+        texts[victim] = rolls.choice([texts[victim], texts[victim], texts[victim] + "a: [\n", ""])
+    site.write(**texts)
+
+    for _ in range(2):  # The first start stores what it has put in force.
+        assert "y.yaml" in site.start()
+        assert {address for address in expected if not site.restricts(address)} == set()
