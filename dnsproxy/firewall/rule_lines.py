@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.firewall import upkeep
 from dnsproxy.firewall.endpoint import LOG_GROUP
-from dnsproxy.linux.labels import ADMITTED_BIT
+from dnsproxy.linux.labels import ADMITTED_BIT, REFUSED_BIT
 from dnsproxy.namemanager.elements import TWIN_SUFFIX
 
 if TYPE_CHECKING:
@@ -15,26 +15,30 @@ if TYPE_CHECKING:
 REPORT: Final = f"limit rate 10/second burst 100 packets log group {LOG_GROUP}"
 # A connection that a set has admitted gets this conntrack label. Its later packets pass through all rules
 # again, so it ends when its name is denied. Other connections, such as an SSH login, are never judged again.
-_LABEL: Final = ADMITTED_BIT
-SET_LABEL: Final = f"ct label set {_LABEL}"
-_LACKS_LABEL: Final = f"ct label & {_LABEL} != {_LABEL}"  # Other programs may set labels of their own.
+SET_LABEL: Final = f"ct label set {ADMITTED_BIT}"
+_HAS_LABEL: Final = f"ct label {ADMITTED_BIT}"
+_LACKS_LABEL: Final = f"ct label & {ADMITTED_BIT} != {ADMITTED_BIT}"  # Other programs may set labels too.
 OPEN_CONNECTIONS: Final = (
     f"ct state established {_LACKS_LABEL} accept",
     "ct state related accept",
     "ct direction reply accept",  # The server of a labelled connection may be a restricted client too.
 )
-# After `flush ruleset`, the sets are empty for a moment. TCP sends a dropped packet again, but a reset is
-# final. It never gets one, because a saved ruleset brings `just_loaded` back empty. A program that uses UDP
-# sees even a dropped packet as an error, so its packets pass while that set has its elements.
+# After `flush ruleset`, the sets are empty for a moment. This set has its elements during that time.
 JUST_LOADED: Final = "set just_loaded { type inet_proto; timeout 20s; elements = { tcp, udp }; }"
-_AWAIT_REFILL: Final = (
-    f"ct label {_LABEL} meta l4proto tcp drop",
-    f"ct label {_LABEL} meta l4proto @just_loaded accept",
+# These rules get the labelled connections whose address is in no set: it was revoked, or awaits the refill.
+_NO_LONGER_IN_SETS: Final = (
+    # TCP sends a dropped packet again, but a reset is final. It never gets one, because a saved ruleset
+    # brings `just_loaded` back empty.
+    f"{_HAS_LABEL} meta l4proto tcp drop",
+    # A program that uses UDP sees even a dropped packet as an error, so its packets pass after a load.
+    f"{_HAS_LABEL} ct label & {REFUSED_BIT} != {REFUSED_BIT} meta l4proto @just_loaded accept",
+    # No rule can take a label away. So a second one keeps a revoked connection out of each later load.
+    f"{_HAS_LABEL} ct label set {REFUSED_BIT}",
 )
 # The kernel takes a connection for new if it is older than the rules, or than a `conntrack -F`.
 _IS_UNKNOWN: Final = "ct state new tcp flags & (syn | ack) == ack"
 # Without the reset, a program of this host would notice the refusal only after a second.
-REFUSAL: Final = *_AWAIT_REFILL, REPORT, "meta l4proto tcp reject with tcp reset", "reject"
+REFUSAL: Final = *_NO_LONGER_IN_SETS, REPORT, "meta l4proto tcp reject with tcp reset", "reject"
 _IS_QUERY: Final = "meta l4proto { tcp, udp } th dport 53"
 REDIRECT: Final = f"{_IS_QUERY} redirect"
 KEEPS_DNS: Final = "DNS keeps working, whatever rewrites resolv.conf"
@@ -130,10 +134,15 @@ def port_matches(version: str, set_name: str) -> tuple[str, str]:
 
 
 def end_of_output(family: str) -> list[str]:
-    """Return the last rules of a chain that restricts this host, as docs/sets.md has them."""
+    """Return the last rules of a chain that restricts this host, as docs/sets.md has them.
+
+    They belong behind the rules with the sets, so that an unknown connection gets its label there first.
+    """
     dhcp = ", ".join(f"{source} . {target}" for source, target in upkeep.DHCP_PORTS)
     admitted = [
-        f"{_IS_UNKNOWN} tcp sport < 32768",  # Clients have higher ports, so this host is the server.
+        # This host is the server if its port is below those that clients usually get. Some hosts give
+        # their clients all ports from 1024 on, so the peer's port must not be a well-known one either.
+        f"{_IS_UNKNOWN} tcp sport < 32768 tcp dport >= 1024",
         f"{_IS_UNKNOWN} meta l4proto @just_loaded",  # At other times, it may be that of a removed name.
         f"udp sport . udp dport {{ {dhcp} }}",
     ]
@@ -146,7 +155,7 @@ def end_of_output(family: str) -> list[str]:
 
 def without_labels(rules: str) -> str:
     """Return a text of rules for a kernel without conntrack labels. Open connections then go on."""
-    for rule in _AWAIT_REFILL:
+    for rule in _NO_LONGER_IN_SETS:
         rules = rules.replace(rule, f"# {rule}")
     return rules.replace(f" {SET_LABEL}", "").replace(f" {_LACKS_LABEL}", "")
 

@@ -11,10 +11,11 @@ import sys
 from typing import Final
 
 OCTETS: Final = 16
-FIELD: Final = (1 << 128) - (1 << 64)  # the bits that are ours
+FIELD: Final = (1 << 128) - (1 << 64)  # the upper half, which has the address and its complement
 ANY: Final = 127 << 88  # the bits that all our labels have, since each address begins with 127
-# The rules that we ship for the user's table set this bit when one of our sets admits a connection.
-ADMITTED_BIT: Final = 53
+# The rules that we ship for the user's table use two bits of the lower half.
+ADMITTED_BIT: Final = 53  # One of our sets has admitted the connection.
+REFUSED_BIT: Final = 54  # It was refused afterwards, because its address had left the sets.
 MIXED: Final = b"mixed"
 
 _WORD: Final = 0xFFFF_FFFF

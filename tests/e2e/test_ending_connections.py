@@ -53,6 +53,9 @@ RULES = {
     "example.nft": Rules(sites.SAMPLE_RULES.read_text().replace("ci-runner", "client"), "dnsproxy", False),
 }
 each_ruleset = pytest.mark.parametrize("rules", RULES.values(), ids=list(RULES))
+each_ruleset_of_host = pytest.mark.parametrize(
+    "rules", [HOST, RULES["own table"]], ids=["init sets", "own table"]
+)
 
 
 class Restricted:
@@ -180,10 +183,27 @@ def test_a_connection_ends_whenever_the_kernel_forgets_it(rules):
         assert select.select([far], [], [], 0)[0] == []
 
 
-@pytest.mark.parametrize("rules", [HOST, RULES["own table"]], ids=["init sets", "own table"])
+@each_ruleset_of_host
+def test_a_connection_from_a_low_port_ends_though_the_kernel_forgets_it(rules):
+    with restricted(rules) as host, host.site.serve(8443) as high_port:
+        host.machine.run("sh", "-c", "echo 2000 3000 >/proc/sys/net/ipv4/ip_local_port_range")
+        with (
+            host.connection("denied", DENIED) as idle,
+            sites.open_connection(host.machine, DENIED, 8443, PATIENCE) as near,
+            high_port.accept()[0] as far,
+        ):
+            host.skip_time_after_load()
+            host.forget_connections()
+            assert carries_data(near, far)
+            host.allow_only("kept.example.com")
+            assert [carries_data(near, far), carries_data(*idle)] == [False, False]
+
+
+@each_ruleset_of_host
 def test_a_login_and_a_connection_from_before_the_load_go_on_though_the_kernel_forgets_them(rules):
-    with restricted(rules) as host, host.machine.call(lambda: socket.create_server(("", 22))) as sshd:
-        login = host.site.world.call(lambda: socket.create_connection(("192.0.2.1", 22), 9, (MOVED, 0)))
+    with restricted(rules) as host, host.machine.call(lambda: socket.create_server(("", 22022))) as sshd:
+        behind_nat = MOVED, 1024
+        login = host.site.world.call(lambda: socket.create_connection(("192.0.2.1", 22022), 9, behind_nat))
         with login, sshd.accept()[0] as served:
             with host.connection("denied", DENIED) as older:
                 host.allow_only("kept.example.com")
@@ -211,6 +231,7 @@ def test_a_download_goes_on_while_a_load_has_left_the_sets_empty(rules):
             sender.connect((KEPT, 443))
 
             def send_datagram():
+                sender.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)  # This clears an earlier refusal.
                 sender.send(b"quic")
                 ready, _, _ = select.select([receiver, sender], [], [], PATIENCE)
                 if receiver in ready:  # Otherwise the sender has got an error.
@@ -222,6 +243,9 @@ def test_a_download_goes_on_while_a_load_has_left_the_sets_empty(rules):
             client.load()
             assert send_datagram() == b"quic"
             client.skip_time_after_load()
+            with pytest.raises(OSError, match=r"not permitted|refused|No route"):
+                send_datagram()
+            client.load()  # A connection that was refused does not come back.
             with pytest.raises(OSError, match=r"not permitted|refused|No route"):
                 send_datagram()
 
@@ -262,6 +286,15 @@ def test_a_client_reaches_only_dns_dhcp_and_ping_of_the_host(name):
         assert dhcp.recv(9) == b"lease"
         assert reaches(site.other, "10.2.0.1", 22)
         assert reaches(site.router, "fd00:1::5", 22)
+
+
+def test_the_recipe_for_a_bridge_with_the_uplink_keeps_logins_from_that_network():
+    lines = RULES["containers"].text.splitlines(keepends=True)
+    kept = "".join(line for line in lines if "leave it out if the bridge also has your uplink" not in line)
+    both = {"family": socket.AF_INET6, "dualstack_ipv6": True}
+    with sites.site() as site, site.router.call(lambda: socket.create_server(("::", 22), **both)):
+        site.router.run("nft", "-f", "-", stdin=kept)
+        assert [reaches(site.client, address, 22) for address in ("10.1.0.1", "fd00:1::1")] == [True, True]
 
 
 def test_a_connection_ends_with_its_grant():
