@@ -299,3 +299,16 @@ def test_a_reload_names_each_set_that_fails(site, typo):
     (site.policies / "policy.yaml").write_text(policy)
     assert "note" not in run(site, "dnsproxy reload")
     assert works(site, "old")
+
+
+def test_a_reload_that_fails_for_a_set_still_says_all_else(site):
+    policy = NATIVE.replace("MODE", "enforce")
+    start(site, policy.replace(f'"{SET}"', f'["{SET}", "6#inet#mine#older"]'))
+    (site.policies / "policy.yaml").write_text(
+        policy.replace(f'"{SET}"', '["4#inet#mine#typo", "6#inet#mine#older"]')
+    )
+    site.amend(sets={"with_ports": [SET]})
+    status, body = sites.ask_admin(site.directory / "admin.sock", "POST", "/v1/reload")
+    summary, error, note = body["error"].splitlines()
+    assert (status, "these settings need a restart: sets" in summary) == (409, True)
+    assert ("mine typo" in error, note.startswith("note: "), "mine older" in note) == (True, True, True)
