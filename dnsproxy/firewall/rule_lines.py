@@ -12,6 +12,7 @@ from dnsproxy.namemanager.elements import TWIN_SUFFIX
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+SETS_OF_INIT: Final = frozenset(("4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6"))
 REPORT: Final = f"limit rate 10/second burst 100 packets log group {LOG_GROUP}"
 # A connection that a set has admitted gets this conntrack label. Its later packets pass through all rules
 # again, so it ends when its name is denied. Other connections, such as an SSH login, are never judged again.
@@ -91,6 +92,17 @@ def by_table(texts: Iterable[str]) -> dict[str, list[UserSet]]:
     for user_set in map(UserSet.of, sorted(texts)):
         tables.setdefault(user_set.table, []).append(user_set)
     return tables
+
+
+def how_to_fill_twins(sets: Sequence[str], *, is_host: bool) -> str:
+    """Return the step that makes the daemon fill the twins of some sets."""
+    run_init = "run `dnsproxy init sets --now`"
+    if not SETS_OF_INIT.isdisjoint(sets):
+        # Its units create these sets while the rules are lifted, and older units leave the twins out.
+        return run_init
+    listed = ", ".join(f'"{name}"' for name in sets)
+    edit_settings = f"add {listed} to the list `sets.with_ports` in the settings, and restart dnsproxy"
+    return f"{run_init}, or {edit_settings}" if is_host else edit_settings
 
 
 def for_table(sets: Sequence[UserSet], mark: int, *, has_zones: bool = True) -> dict[str, list[str]]:

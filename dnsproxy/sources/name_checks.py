@@ -26,15 +26,15 @@ def uncheckable(config: Config, host: Endpoint, policy: Policy) -> list[Problem]
 
     Elsewhere these entries get only a note, since a daemon that just filters names can use them.
     """
-    if not _is_sidecar(config):
+    if not is_sidecar(config):
         return []
     grants = (grant for statement in policy.selecting(host) for _, grant in parts(statement.grants))
-    # An entry that names a set of the user's fills that set, and their rules decide.
+    # An entry that names a set of the user's would open too much instead, which set_limits.py reports.
     rules = dict.fromkeys(grant.rule for grant in grants if grant.check and not has_user_set(grant.sets))
     return [Problem(rule.file, rule.line, rule.column, rule.path, _MESSAGE) for rule in rules]
 
 
-def _is_sidecar(config: Config) -> bool:
+def is_sidecar(config: Config) -> bool:
     """Tell whether we run in our image without our own firewall, and answer no other machine."""
     is_local = all(ip_address(listener.address).is_loopback for listener in config.listen)
     return is_local and not config.firewall.governs and bool(os.environ.get("DNSPROXY_IMAGE"))

@@ -2,7 +2,8 @@
 
 There, the user's rules admit all that is in the sets. An element is a whole address, or an address with one
 port. So `example.com:443/TLS` would open every site of its address, and `example.com` would open port 22
-beside `deny: ["0.0.0.0/0:22"]`. Both are errors.
+beside `deny: ["0.0.0.0/0:22"]`. Both are errors. The second is only a note if nothing shows that rules use
+the sets, since a daemon may just filter names.
 
 Release 0.13.0 accepted these, so they never keep a policy from loading at a start. They fail `check` and
 `status`, and a reload refuses the edit that adds one.
@@ -10,16 +11,19 @@ Release 0.13.0 accepted these, so they never keep a policy from loading at a sta
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import Problem
+from dnsproxy.firewall.rule_lines import how_to_fill_twins
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.listed import parts
-from dnsproxy.rules.own_sets import restriction_of
+from dnsproxy.rules.own_sets import admitting_sets
 from dnsproxy.sources.inputs import governs
+from dnsproxy.sources.name_checks import is_sidecar
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Container, Iterator
 
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
@@ -29,53 +33,40 @@ if TYPE_CHECKING:
     from dnsproxy.sources.files import Loaded
 
 _ADD_TWINS: Final = 'add the lines from "Enforce ports" in docs/sets.md to your rules, and load them'
+_MAY_BE_OPEN: Final = (
+    "not enforced here: a set cannot hold all ports but these. To enforce this, write it in your own "
+    "firewall rules, or set `firewall.inside` for clients, or `firewall.host` for this host"
+)
 _UNCHECKED: Final = (
     "only the firewall of dnsproxy checks server names, so your sets would open every site on these "
     "addresses: if you accept that, write /TCP in place of /TLS or /HTTP, and remove dnsproxy/check-names"
 )
 
 
-def ignored_ports(config: Config, table: EndpointTable, policy: Policy) -> Iterator[Problem]:
-    """Yield a note for the first entry of each endpoint whose ports a set of the user's does not get."""
+def notes(config: Config, table: EndpointTable, policy: Policy) -> Iterator[Problem]:
+    """Yield notes on the ports that the sets do not limit, where that is no error."""
     for endpoint in _outside_firewall(config, table, policy):
-        admitting = _admitting_sets(policy, endpoint)
-        lacking = [name for name in admitting if has_user_set([name]) and name not in config.sets.with_ports]
-        for grant in _grants(policy, endpoint):
-            sets = [name for name in lacking if name in grant.sets]
-            if grant.ports and sets:
-                yield _at(grant.rule, _about_ignored_ports(endpoint, sets))
-                break
+        yield from islice(_ignored_ports(config, policy, endpoint), 1)
+        if not _is_admitted_by_sets(config, policy, endpoint):
+            for rule, _ in _open_denials(config, policy, endpoint):
+                yield _at(rule, _MAY_BE_OPEN)
 
 
-def _admitting_sets(policy: Policy, endpoint: Endpoint) -> Sequence[str]:
-    """Return the named sets by which the user's rules are meant to admit the connections of an endpoint."""
-    of_policies = {name for statement in policy.selection(endpoint).deciding for name in statement.sets}
-    if of_policies:
-        return sorted(of_policies)
-    # The set of a single entry may be for routing, unless every entry has one.
-    if all(grant.sets for grant in _grants(policy, endpoint)):
-        return restriction_of(policy, endpoint).sets
-    return ()
+def unenforced(
+    config: Config, table: EndpointTable, policy: Policy, *, read_by_rules: Container[str] = ()
+) -> dict[Rule, Problem]:
+    """Return an error for each entry that forbids something which the sets would admit.
 
-
-def unenforced(config: Config, table: EndpointTable, policy: Policy) -> dict[Rule, Problem]:
-    """Return an error for each entry that forbids something which the sets would admit."""
+    `read_by_rules` are the keys of the endpoints whose sets a rule in the kernel is known to use.
+    """
     errors: dict[Rule, Problem] = {}
-    for endpoint in _outside_firewall(config, table, policy):
-        admitting, grants = set(_admitting_sets(policy, endpoint)), list(_grants(policy, endpoint))
-        if admitting:
-            grants = [grant for grant in grants if admitting.intersection(grant.sets)]
-            # Without a named set, such an entry opens nothing. name_checks.py reports that for a sidecar.
-            errors |= {grant.rule: _at(grant.rule, _UNCHECKED) for grant in grants if grant.check}
-        elif (
-            config.firewall.governs
-        ):  # Our firewall is for others, and nothing shows that rules use its sets.
-            continue
+    for endpoint in _outside_firewall(config, table, policy, read_by_rules):
+        # Without a named set, such an entry opens nothing. name_checks.py reports that for a sidecar.
+        checked = (grant.rule for grant in _grants(policy, endpoint) if grant.check and grant.sets)
+        errors |= {rule: _at(rule, _UNCHECKED) for rule in checked}
 
-        without_twin = admitting.difference(config.sets.with_ports)
-        opener = next((grant for grant in grants if _opens_all_ports(grant, without_twin)), None)
-        if opener is not None:
-            for rule in _port_denials(policy.connections(endpoint)):
+        if endpoint.key in read_by_rules or _is_admitted_by_sets(config, policy, endpoint):
+            for rule, opener in _open_denials(config, policy, endpoint):
                 errors[rule] = _at(rule, _about_denied_ports(opener))
     return errors
 
@@ -87,6 +78,32 @@ def newly_unenforced(config: Config, before: Loaded, after: Loaded) -> list[Prob
         return []
     known = {(rule.policy, rule.text) for rule in unenforced(config, before.endpoints, before.policy)}
     return [error for rule, error in errors.items() if (rule.policy, rule.text) not in known]
+
+
+def _is_admitted_by_sets(config: Config, policy: Policy, endpoint: Endpoint) -> bool:
+    """Tell whether the files show that sets admit an endpoint. Otherwise we may only filter its names."""
+    return bool(admitting_sets(policy, endpoint)) or is_sidecar(config)
+
+
+def _ignored_ports(config: Config, policy: Policy, endpoint: Endpoint) -> Iterator[Problem]:
+    """Yield a note for each entry whose ports a set of the user's does not get."""
+    admitting = admitting_sets(policy, endpoint)
+    lacking = [name for name in admitting if has_user_set([name]) and name not in config.sets.with_ports]
+    for grant in _grants(policy, endpoint):
+        sets = [name for name in lacking if name in grant.sets]
+        if grant.ports and sets:
+            yield _at(grant.rule, _about_ignored_ports(endpoint, sets))
+
+
+def _open_denials(config: Config, policy: Policy, endpoint: Endpoint) -> Iterator[tuple[Rule, Grant]]:
+    """Yield each denial of some ports that the sets would not enforce, with an entry that opens them."""
+    admitting, grants = set(admitting_sets(policy, endpoint)), _grants(policy, endpoint)
+    if admitting:  # Otherwise the rules can only use the sets `ep.*`, which get every entry.
+        grants = (grant for grant in grants if admitting.intersection(grant.sets))
+    without_twin = admitting.difference(config.sets.with_ports)
+    opener = next((grant for grant in grants if _opens_all_ports(grant, without_twin)), None)
+    if opener is not None:
+        yield from ((rule, opener) for rule in _port_denials(policy.connections(endpoint)))
 
 
 def _opens_all_ports(grant: Grant, without_twin: set[str]) -> bool:
@@ -110,21 +127,22 @@ def _about_denied_ports(opener: Grant) -> str:
 
 
 def _about_ignored_ports(endpoint: Endpoint, sets: list[str]) -> str:
-    listed = ", ".join(f'"{name}"' for name in sets)
-    last_step = f"write `with_ports: [{listed}]` under `sets` in the settings, and restart dnsproxy"
-    if endpoint.is_host:
-        last_step = f"run `dnsproxy init sets --now`, or {last_step}"
+    last_step = how_to_fill_twins(sets, is_host=endpoint.is_host)
     return (
         f"the ports of this and other entries are ignored, because {' and '.join(sets)} can hold only "
         f"addresses. To enforce them, {_ADD_TWINS}. Then {last_step}"
     )
 
 
-def _outside_firewall(config: Config, table: EndpointTable, policy: Policy) -> list[Endpoint]:
-    """Return the restricted endpoints outside our firewall, one for all that have the same policies."""
-    outside = (endpoint for endpoint in table.endpoints if not governs(config.firewall, endpoint))
-    by_selection = {policy.selection(endpoint): endpoint for endpoint in outside}
-    return [endpoint for selection, endpoint in by_selection.items() if selection.restricted]
+def _outside_firewall(
+    config: Config, table: EndpointTable, policy: Policy, read_by_rules: Container[str] = ()
+) -> list[Endpoint]:
+    """Return the restricted endpoints outside our firewall, one for all that are alike to these checks."""
+    by_kind: dict[object, Endpoint] = {}
+    for endpoint in table.endpoints:
+        if not governs(config.firewall, endpoint) and (selection := policy.selection(endpoint)).restricted:
+            by_kind[selection, endpoint.key in read_by_rules] = endpoint
+    return list(by_kind.values())
 
 
 def _grants(policy: Policy, endpoint: Endpoint) -> Iterator[Grant]:

@@ -423,6 +423,15 @@ def test_a_table_that_uses_the_sets_gets_the_setting_only_for_the_twins_that_it_
     assert with_ports(tmp_path) == ["6#inet#filter#allowed6"]
 
 
+@pytest.mark.parametrize("command", ["sets", WITH_OWN_SETS])
+def test_an_installed_table_gets_no_setting_while_its_rules_are_not_loaded(run, tmp_path, kernel, command):
+    kernel["list table inet filter"] = "ip daddr @allowed4 accept"
+    run(WITH_OWN_SETS)
+    kernel.clear()
+    assert "run this command again" in run(command)
+    assert with_ports(tmp_path) == []
+
+
 def test_one_set_cannot_take_both_ip_versions(run, tmp_path):
     assert "one IP version" in run("sets --set 4#inet#filter#allowed --set 6#inet#filter#allowed")
     assert contents(tmp_path) == {}

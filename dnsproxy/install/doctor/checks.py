@@ -94,8 +94,8 @@ def settings(case: Case) -> Iterator[Finding]:
     faults = [fault for fault in faults if fault.code != UNKNOWN_USER]  # `services` reports those.
     yield from map(_fault, faults)
     yield from (warning(str(note)) for note in hooks.notes(case.settings))
-    ignored_ports = set_limits.ignored_ports(case.settings, case.endpoints, case.policy)
-    yield from (warning(str(note)) for note in ignored_ports)
+    on_ports = set_limits.notes(case.settings, case.endpoints, case.policy)
+    yield from (warning(str(note)) for note in on_ports)
     if not faults:
         files, there = len(texts), len(case.endpoints.endpoints)
         yield passed(
