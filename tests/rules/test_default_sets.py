@@ -94,9 +94,9 @@ def test_a_container_with_its_own_policy_gets_none_of_the_users_sets():
 
 
 def test_the_remark_names_the_sets_or_the_obstacle():
-    assert f"go into {WEB}" in DefaultSets((WEB,)).remark
-    assert "none of your sets, because they differ" in DefaultSets(obstacle="they differ").remark
-    assert not DefaultSets().remark
+    assert f"go into {WEB}" in DefaultSets((WEB,)).remark()
+    assert "none of your sets, because they differ" in DefaultSets(obstacle="they differ").remark()
+    assert not DefaultSets().remark()
 
 
 @pytest.mark.parametrize(("key", "sets"), [(None, set()), ("default/ci", {WEB})])

@@ -354,7 +354,7 @@ def test_the_sets_of_a_new_name(files, expected, shared_with):
     table, policy = load((f"{name}.yaml", text) for name, text in files.items())
     found = default_sets(policy, table.find(ip_address("10.88.0.5").packed))
     assert (found.names, found.shared_with, bool(found.obstacle)) == (expected, shared_with, not expected)
-    assert all(key in found.remark for key in shared_with)
+    assert all(key in found.remark() for key in shared_with)
 
 
 # -- grants

@@ -396,7 +396,7 @@ def _about_own_rules(
 ) -> Iterator[str]:
     """Yield what the user's own firewall rules get from the learned names, and what they have to add."""
     if sets.names or (sets.obstacle and not governed):
-        yield f"For the learned names, {sets.remark}."
+        yield f"For the learned names, {sets.remark()}."
     if not governed:
         if not saw_connections:
             yield from ONLY_NAMES

@@ -374,7 +374,7 @@ def _with_sets(answer: str, proposal: Proposal, facts: Facts) -> Explanation:
         own_sets = ("set", json.dumps(facts.filled_sets))
         return MissingRule.of(answer, replace(proposal, other_fields=(own_sets,)), facts)
     if sets.obstacle and facts.sets_only:
-        return MissingRule.of(answer, _with_remark(proposal, sets.remark), facts)
+        return MissingRule.of(answer, _with_remark(proposal, sets.remark()), facts)
     return MissingRule.of(answer, proposal, facts, _remark_on_sets(proposal, facts))
 
 

@@ -222,7 +222,8 @@ class Facts(PolicyFacts, DnsFacts, FirewallFacts, HistoryFacts):
             follows_cnames=bool(self.alias),
             denial=self.denier or self.barred,
             checked={**self.checked, **asked_check},
-            guesses_no_port=self.named_sets_only,
+            # Beside a denial of some ports, an entry for all of them would be an error.
+            guesses_no_port=self.named_sets_only and not self.default_sets.port_denial,
         )
 
 
