@@ -3,11 +3,13 @@
 import shutil
 
 import pytest
+import yaml
 from e2e.test_ending_connections import carries_data
 from e2e.test_same_policy import ALL, WEB
 from helpers.guides.sets_guide import blocks
 from helpers.patience import wait_for
 from helpers.router.restricted_host import ADDRESSES, SETS, restricted_host
+from releases.scenario import with_code_of
 
 pytestmark = pytest.mark.kernel
 
@@ -103,6 +105,43 @@ def test_status_fails_if_the_setting_and_the_rules_disagree(host):
     code, said = host.dnsproxy("status")
     assert code == 1
     assert "an entry with ports opens all ports" in said
+    assert ("`dnsproxy init sets --now`" in said, "with_ports" in said) == (True, False)
+
+
+def test_beside_a_denied_port_all_advice_has_a_port_or_asks_for_one(host):
+    (host.site.policies / "mail.yaml").write_text("clients: [host]\ndeny: ['0.0.0.0/0:25']\n")
+    assert host.edit(WITH_PORT) == ""
+    for options in (), ("--files",):
+        said = host.dnsproxy("why", *options, "two.example.com")[1]
+        assert ("two.example.com:443" in said, "port 443 is a guess" in said) == (True, True), said
+    draft = host.site.admin("GET", "/v1/policy/draft?endpoint=host&target=two.example.com")
+    assert draft["entry"] == '"two.example.com:443"'
+
+    code, said = host.dnsproxy("allow", "two.example.com", "-e", "host", "--save")
+    assert (code, "give that entry its ports" in said, "nothing was saved" in said) == (3, True, True), said
+    assert host.dnsproxy("allow", "two.example.com:443", "-e", "host", "--save")[0] == 0
+
+    assert host.edit(f"mode: audit\n{WITH_PORT}") == ""
+    host.look_up("three")
+    assert "each entry needs its ports" in host.dnsproxy("learn", "host")[1]
+    code, said = host.dnsproxy("learn", "host", "--apply")
+    assert (code, "give that entry its ports" in said, "nothing was saved" in said) == (3, True, True), said
+
+
+def test_the_way_back_to_0_13_0_leaves_no_port_open_that_a_name_has_lost(host, tmp_path):
+    site, settings = host.site, yaml.safe_load(host.site.config.read_text())
+    del settings["sets"]["with_ports"]
+    site.stop()
+    site.config.write_text(yaml.safe_dump(settings))
+    site.start(patch=with_code_of("8226ed9a", tmp_path))
+    host.await_refill()
+    assert (host.open_services(ONE), host.open_services(ADDRESSES["two"][0])) == (ALL, set())
+    assert [
+        each for each in site.admin("GET", "/v1/status")["findings"] if each["severity"] != "warning"
+    ] == []
+    assert host.edit("allow: [two.example.com]") == ""
+    host.look_up("two")
+    assert (host.open_services(ONE), host.open_services(ADDRESSES["two"][0])) == (set(), ALL)
 
 
 def test_the_rules_of_the_last_release_work_as_before_until_the_user_switches():
@@ -156,3 +195,12 @@ def test_a_policy_of_the_last_release_applies_as_before_but_fails_status(policy)
         assert "/TLS" in host.edit(policy.replace("allow: [", "allow: [two.example.com:443/TLS, "))
         assert host.edit(WITH_PORT) == ""
         assert host.dnsproxy("status")[0] == 0
+
+
+def test_status_fails_for_a_denied_port_if_rules_use_the_endpoints_own_sets():
+    with restricted_host("pod") as host:  # Outside our image, the files do not show that it is a sidecar.
+        assert host.edit("allow: [one.example.com]\ndeny: ['0.0.0.0/0:25']") == ""
+        code, said = host.dnsproxy("check")
+        assert (code, "not enforced here" in said) == (0, True)
+        code, said = host.dnsproxy("status")
+        assert (code, "cannot hold all ports but these" in said) == (1, True)
