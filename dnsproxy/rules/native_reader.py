@@ -105,7 +105,9 @@ def native_statement(source: Object, policy: EgressPolicy, lists: Lists | None =
     if spec.mode == "sets":
         return _only_filling_sets(statement)
     statement.grants = entries_of(statement.grants)
-    statement.dns_rules.append(dns_rules(ANYONE, ports=None, names=names))
+    under_resolve = {entry.names.text for entry in spec.resolve or () if entry.names}
+    rules_for_queries = dns_rules(ANYONE, ports=None, names=names)
+    statement.dns_rules.append(replace(rules_for_queries, under_resolve=under_resolve or ()))
     return statement
 
 
