@@ -116,3 +116,35 @@ def test_localhost_gets_the_loopback_address_only_if_the_server_has_none():
     world.answer_last([("other.localhost.", 60, "IN", "A", "172.18.0.2")])
     assert list(map(outcome, world.replies())) == ["127.0.0.1", "127.0.0.1", "172.18.0.2"]
     assert not world.wanted()
+
+
+SELECTOR = {"matchLabels": {"app": "ci"}}
+FORWARDING_POLICIES = pytest.mark.parametrize(
+    "policy",
+    [
+        "",
+        document("EgressPolicy", "ci", endpointSelector=SELECTOR, allow=[], mode="audit"),
+        native("ci", "*.localhost", "notlocalhost"),
+    ],
+    ids=["free", "audited", "allowed"],
+)
+
+
+@FORWARDING_POLICIES
+def test_localhost_soon_gets_the_loopback_address_while_the_server_is_silent(policy):
+    world = World(1, CLIENT + policy, answers=Answers(100))
+    for qtype in "A", "AAAA":
+        world.ask("App.localhost", qtype)
+    world.ask("notlocalhost")
+    world.tick(100.5)
+    assert list(map(outcome, world.replies())) == ["127.0.0.1", "::1"]
+    assert not world.wanted()
+
+
+@FORWARDING_POLICIES
+@pytest.mark.parametrize("rcode", [dns.rcode.SERVFAIL, dns.rcode.REFUSED])
+def test_localhost_gets_the_loopback_address_if_the_server_fails(policy, rcode):
+    world = World(1, CLIENT + policy, answers=Answers(100))
+    world.ask("app.localhost")
+    world.answer_last([], rcode=rcode)
+    assert list(map(outcome, world.replies())) == ["127.0.0.1"]
