@@ -29,7 +29,15 @@ from dnsproxy.explain.status import multicast_dns
 from dnsproxy.explain.status.enforcement import Mode, enforcement
 from dnsproxy.explain.status.outsiders import Outsider, find_outsiders
 from dnsproxy.explain.status.unrouted import ONLY_NAMES
-from dnsproxy.explain.why import describing, detours, guest_dns, judge, missed_sets, network_policies
+from dnsproxy.explain.why import (
+    describing,
+    detours,
+    full_names,
+    guest_dns,
+    judge,
+    missed_sets,
+    network_policies,
+)
 from dnsproxy.explain.why.asking import ask_as, usual_destination
 from dnsproxy.explain.why.causes import (
     Explained,
@@ -66,6 +74,7 @@ from dnsproxy.explain.why.refusals import (
     port_of,
     refusal_evidence,
     refusal_text,
+    refusals_of,
     same_port,
     shared_address_lines,
     target_of,
@@ -190,6 +199,8 @@ class Case:
         self._found = await self._look_up(ask=True)
         if self._is_multicast_name():
             return await self._diagnose_multicast_name()
+        if full_name := self._full_name():
+            return await self._diagnose_full_name(full_name)
         if self._is_refused_transfer():
             return detours.refused_transfer(state.plan.policy, endpoint, plain(self._name)), []
         if not self._shared_link() and (intercepted := self._interception()):
@@ -441,6 +452,18 @@ class Case:
             *evidence,
             Evidence(MDNS, f"{name} is {addresses.to_text(address)}. {note.text}"),
         ]
+
+    def _full_name(self) -> bytes | None:
+        """Return the name that a search list makes of the target, if only that can have an address."""
+        full_name = full_names.meant_name(self._state, self._endpoint, self._target.name, self._found.reply)
+        # DNS does know the short name if private addresses were stripped from its answer.
+        return full_name if full_name and not self._unpermitted_addresses() else None
+
+    async def _diagnose_full_name(self, full_name: bytes) -> Explained:
+        completed = Case(self._state, self._place, self._target._replace(name=full_name))
+        explanation, evidence = await completed.diagnose()
+        text = f"{plain(self._name)} has no address, so a resolver's search list leads to {plain(full_name)}"
+        return explanation, [*evidence, Evidence("search", text)]
 
     def _is_refused_transfer(self) -> bool:
         """Tell whether the question is about a name alone, and that was last refused for a zone transfer."""
@@ -955,6 +978,7 @@ class Case:
         if name:
             yield from describing.alias(state, self._view, self._link_target or name, facts.alias)
         yield from variant_lines(state, place.key, self._target.name)
+        yield from full_names.full_name_lines(state, self._endpoint, self._target.name, facts)
         yield from service_lines(state, self._endpoint, self._target.name)
         yield from query_limits.budget_lines(state, self._view)
         if name and self._asked_server:
@@ -978,7 +1002,9 @@ class Case:
             yield Evidence("rules", f"{path.own_rules.refuser} refuses {path.own_rules.refused}")
         if (lookup := path.own_rules.lookup) and self._target.name and not facts.obstacle:
             yield Evidence("rules", lookup.message)
-        yield from refusal_evidence(state, place.key, self._target._replace(name=name))
+        target = self._target._replace(name=name)
+        about_target = (each for each in refusals_of(state, place.key) if is_about(each, target))
+        yield from refusal_evidence(state, place.key, about_target)
         yield from shared_address_lines(self._found.attempt, name)
         yield from describing.outages(state, self._upstreams())
         if self._found.reply and self._found.reply.code == "SERVFAIL" and not self._server:

@@ -441,7 +441,10 @@ def _no_such_name(facts: Facts) -> Explanation | None:
     zone = zone if is_sayable(zone) else "ZONE"
     advice = f"routes: {{{zone}: [SERVER]}}   # under `upstream` in the settings, if another server knows it"
     who = f"{facts.name} is an alias of {name}, which" if facts.reply.cnames else name
-    return Explanation(f"{who} does not exist: the upstream server returns NXDOMAIN", advice)
+    answer = f"{who} does not exist: the upstream server returns NXDOMAIN"
+    if "." not in facts.name:
+        answer += f". If the client has a search domain, allow the full name, such as {facts.name}.lan"
+    return Explanation(answer, advice)
 
 
 def _wrong_signature(facts: Facts) -> Explanation | None:

@@ -67,7 +67,7 @@ def last_refusal(state: Daemon, target: Target | None = None, name: str = "") ->
         return None
     workload, refusals = max(found, key=lambda pair: pair[1][0].last)  # The newest refusal is first.
     endpoint = _stand_in(workload.endpoint, tuple(workload.labels.items()), tuple(workload.inherited.items()))
-    return Ended(endpoint, _last_wanted(refusals))
+    return Ended(endpoint, _without_variants(refusals)[0])
 
 
 @lru_cache(256)  # A policy remembers each endpoint object that it was asked about.
@@ -81,15 +81,13 @@ def _stand_in(
     )
 
 
-def _last_wanted(refusals: list[Refusal]) -> Refusal:
-    """Return the first of some refusals that is not for a variant from a search list."""
+def _without_variants(refusals: list[Refusal]) -> list[Refusal]:
+    """Return the refusals that are not for a variant from a search list, or all if none would be left."""
     names = [each for each in reversed(refusals) if isinstance(each, SeenName)]
     asked = {each.name: search_list.Asked(each.first, each.last) for each in names}
     variants = search_list.wanted_names(asked, lambda _name, _when: False)
-    for refusal in refusals:
-        if not (isinstance(refusal, SeenName) and refusal.name in variants):
-            return refusal
-    return refusals[0]
+    wanted = [each for each in refusals if not (isinstance(each, SeenName) and each.name in variants)]
+    return wanted or refusals
 
 
 def explain(state: Daemon, ended: Ended, asked: Target | None = None) -> Explained:
@@ -104,7 +102,9 @@ def explain(state: Daemon, ended: Ended, asked: Target | None = None) -> Explain
     kind = "a build step" if endpoint.name.startswith("buildkit-") else "a container"
     when = relative(state.clock() - refusal.last)
     answer = f"{subject} was refused {when} to {endpoint.key}, {kind} that has ended"
-    evidence = list(refusal_evidence(state, endpoint.key, None))
+    evidence = list(
+        refusal_evidence(state, endpoint.key, _without_variants(refusals_of(state, endpoint.key)))
+    )
     home = homes.home_of(endpoint)
     # The policy of a label has gone with its container, so only files can be judged again.
     if home is Home.FILE and _is_allowed_now(state, endpoint, target):

@@ -14,7 +14,7 @@ from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.rules.compiled import Port
@@ -69,10 +69,9 @@ def is_about(refusal: Refusal, target: Target) -> bool:
     return same and same_port(refusal, target.port)
 
 
-def refusal_evidence(state: Daemon, key: str, target: Target | None) -> Iterator[Evidence]:
-    """Yield the last refusals of an endpoint, or those about a target."""
-    found = (each for each in refusals_of(state, key) if target is None or is_about(each, target))
-    for each in islice(found, SHOWN):
+def refusal_evidence(state: Daemon, key: str, refusals: Iterable[Refusal]) -> Iterator[Evidence]:
+    """Yield a line for each of the first few among some refusals of an endpoint."""
+    for each in islice(refusals, SHOWN):
         told = refusal_text(state, each)
         if senders := state.exchange.seen.senders(key, each):
             told += f" from {in_words(senders)}"

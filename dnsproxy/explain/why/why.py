@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-from contextlib import suppress
 from enum import IntEnum
 from math import inf
 from typing import TYPE_CHECKING
@@ -28,6 +27,7 @@ from dnsproxy.explain.why.causes import (
     where_to_look,
 )
 from dnsproxy.explain.why.evidence import Evidence
+from dnsproxy.explain.why.full_names import domains_of_host
 from dnsproxy.explain.why.refusals import (
     RECENT,
     SHOWN,
@@ -41,7 +41,7 @@ from dnsproxy.explain.why.variants import names_with_private_address, wanted_ref
 from dnsproxy.proxy.records.seen_entries import SeenName
 from dnsproxy.rules import containers
 from dnsproxy.util.times import relative
-from dnsproxy.wire import addresses, names
+from dnsproxy.wire import addresses, names, search_list
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Iterator
@@ -55,7 +55,6 @@ if TYPE_CHECKING:
     from dnsproxy.rules.peers import Rule
 
 _looks_like_endpoint_key = re.compile(r"[\w-]+/[\w.-]+").fullmatch
-_search_lines = re.compile(r"^search[ \t](.*)", re.MULTILINE).findall
 
 
 class _Concern(IntEnum):
@@ -98,17 +97,16 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
 
 def _as_host_has_found(state: Daemon, target: Target) -> Target:
     """Complete a denied name, if a domain of this host's search list has led its programs to addresses."""
-    place, resolv_conf = state.plan.places[state.endpoints().host.key], state.settings.upstream.resolv_conf
-    if not target.name or resolv_conf is None or place.view.verdict(target.name).allowed:
+    place = state.plan.places[state.endpoints().host.key]
+    if not target.name or place.view.verdict(target.name).allowed:
         return target
     with_private_address = names_with_private_address(state, place.key)
-    with suppress(OSError, ValueError):  # The file is missing, or has an invalid domain.
-        for domain in " ".join(_search_lines(resolv_conf.read_text(errors="replace"))).split():
-            name = target.name.removesuffix(names.ROOT) + names.from_text(domain)
-            verdict = place.view.verdict(name)
-            was_found = addresses_of(place, name) or name in with_private_address
-            if verdict.allowed and was_found and _is_short_for(target.name, name, verdict.rule):
-                return target._replace(name=name)
+    for domain in domains_of_host(state):
+        name = search_list.joined(target.name, domain)
+        verdict = place.view.verdict(name)
+        was_found = addresses_of(place, name) or name in with_private_address
+        if verdict.allowed and was_found and _is_short_for(target.name, name, verdict.rule):
+            return target._replace(name=name)
     return target
 
 
@@ -152,7 +150,8 @@ async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explaine
         nothing = Explanation(f"nothing was refused to {whom} in the last week", advice, fine=True)
         return _explained((caveat_of(state, who) if who else None) or nothing)
     explanation, evidence = await Case(state, *last).diagnose()
-    return _explained(explanation, [*evidence, *refusal_evidence(state, last[0].key, None)])
+    key = last[0].key
+    return _explained(explanation, [*evidence, *refusal_evidence(state, key, wanted_refusals(state, key))])
 
 
 async def _for_any_client(state: Daemon, text: str) -> Explained:
