@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import h11
 
+from dnsproxy.firewall.name_checks.http import with_ascii_target
 from dnsproxy.sandbox.stream import reset_on_close
 
 if TYPE_CHECKING:
@@ -91,8 +92,15 @@ class _Peer:
                 if self.http.their_state is not h11.SEND_BODY:
                     # A head is read line by line, so that the first data of a tunnel stays in the socket.
                     size = self.sock.recv(4096, socket.MSG_PEEK).find(b"\n") + 1 or 4096
-                self.http.receive_data(self.sock.recv(size))
+                data = self.sock.recv(size)
+                if self._awaits_request_line():
+                    data = with_ascii_target(data)
+                self.http.receive_data(data)
         return event
+
+    def _awaits_request_line(self) -> bool:
+        is_before_request = self.http.our_role is h11.SERVER and self.http.their_state is h11.IDLE
+        return is_before_request and b"\n" not in self.http.trailing_data[0]
 
     async def readable(self) -> None:
         loop, ready = asyncio.get_running_loop(), asyncio.Event()

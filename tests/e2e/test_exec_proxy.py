@@ -60,6 +60,12 @@ def test_only_allowed_requests_reach_the_proxy(company):
     assert company.requests() == f"{earlier}CONNECT www.example.test:443\n"
 
 
+def test_a_url_with_an_umlaut_reaches_the_proxy(company):
+    url = "http://www.example.test/?autor=m"
+    assert company.run(WWW_ONLY, status(f"{url}üller")) == ("000/204 ", [])
+    assert company.requests().endswith(f"GET {url}%C3%BCller\n")
+
+
 def test_the_tls_name_in_a_tunnel_is_checked(company):
     script = f"{CURL} -s --connect-to ::www.example.test: https://neighbour.example.test/repo/hello"
     output, lines = company.run(WWW_ONLY, script)

@@ -24,6 +24,7 @@ _REQUEST_LINE: Final = re.compile(rb"[A-Z][A-Z_-]* [^\0- ]+ HTTP/1\.[01]\r\n")
 _CHUNK_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(;[!#-~]*)?\r\n")
 _HOST: Final = re.compile(rb"([\w.-]+)(:\d*)?")
 _URL: Final = re.compile(rb"http://([^/?]*)([/?].*)?", re.IGNORECASE)
+_NOT_ASCII: Final = re.compile(rb"[\x80-\xff]")
 _LINE_END: Final = b"\r\n"
 _SWITCHING: Final = b"HTTP/1.1 101"
 # A client's first frame (RFC 6455 section 5.2): text, binary, close, ping or pong, and then the bit "masked".
@@ -164,9 +165,21 @@ class HttpReader(Reader):
         return len(self._head) + len(self._line)
 
 
+def with_ascii_target(head: bytes) -> bytes:
+    """Return the start of a request with percent escapes for the octets above ASCII in its first line.
+
+    h11 refuses such octets, but curl sends an umlaut in a query as it was typed, and servers accept that.
+    An escape cannot pass for a part of a host name, which never has a percent sign.
+    """
+    line, line_end, rest = head.partition(b"\n")
+    if line.isascii():
+        return head
+    return _NOT_ASCII.sub(lambda octet: b"%%%02X" % ord(octet[0]), line) + line_end + rest
+
+
 def _parse(head: bytes) -> h11.Request:
     connection = h11.Connection(h11.SERVER, LARGEST_HEAD)
-    connection.receive_data(head)
+    connection.receive_data(with_ascii_target(head))
     try:
         request = connection.next_event()
     except h11.RemoteProtocolError:

@@ -36,6 +36,22 @@ def shown(reader, stream, cuts=()):
     return found
 
 
+@pytest.mark.parametrize(
+    ("target", "host", "expected"),
+    [
+        ("/bücher?autor=müller", "one.test", ["one.test"]),
+        ("http://two.test/?à", "one.test", ["one.test", "two.test"]),
+        ("http://twö.test/", "one.test", [None]),
+        ("ä/", "one.test", [None]),
+        ("/", "öne.test", [None]),
+    ],
+)
+@pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
+def test_only_the_path_and_the_query_may_have_an_umlaut(target, host, expected, encoding):
+    request = f"GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode(encoding)
+    assert shown(HttpReader(), request) == expected
+
+
 @st.composite
 def damaged(draw, streams):
     stream = bytearray(draw(streams))
