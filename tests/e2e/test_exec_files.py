@@ -1,8 +1,12 @@
 """`--write` and `--hide`, as an ordinary user."""
 
+import ensurepip
 import json
 import os
 import shlex
+import shutil
+import zipfile
+from pathlib import Path
 
 import pytest
 from helpers import needs
@@ -11,6 +15,7 @@ from helpers.sandbox.exec_host import COMMIT, Host, Project, ask
 from dnsproxy.demo.lab import Lab, wait_for
 
 pytestmark = pytest.mark.kernel
+NOT_PYENV = shutil.ignore_patterns("versions", "shims", "plugins", ".git", "test")  # The rest is its program.
 
 
 @pytest.fixture(scope="module")
@@ -285,6 +290,46 @@ def test_only_caches_and_temporary_files_can_be_written(host, project, hidden):
     options = f"--write . --hide {host.home}{hidden}"
     assert project.succeeded(options, failing + working) == working
     assert project.outside("find ~/.cache ~/.npm -mindepth 1") == ""
+
+
+def test_pip_runs_through_pyenv_and_the_shims_outside_stay(host, project):
+    """After each installation, pyenv writes all its shims again."""
+    needs.programs("pyenv")
+    shutil.copytree(Path(shutil.which("pyenv")).resolve().parents[1], host.home / "pyenv", ignore=NOT_PYENV)
+    wheel = next(Path(ensurepip.__file__).parent.glob("_bundled/pip-*.whl"), None)
+    wheel = wheel or next(Path("/usr/share/python-wheels").glob("pip-*.whl"))  # Debian keeps it there.
+    with zipfile.ZipFile(project.path / "tool-1-py3-none-any.whl", "w") as package:
+        package.writestr("tool.py", "")
+        package.writestr("tool-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: tool\nVersion: 1\n")
+        package.writestr("tool-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        package.writestr("tool-1.dist-info/RECORD", "")
+    pip = shlex.join((host.python, f"{wheel}/pip"))
+    setting = "export PYENV_VERSION=3 PATH=~/.pyenv/shims:~/pyenv/libexec:$PATH"
+    project.outside(f"""
+        {setting}; mkdir -p ~/.pyenv/versions/3/bin; cd ~/.pyenv/versions/3/bin
+        printf '#!/bin/sh\\nexec %s "$@"' {shlex.quote(pip)} >pip; chmod +x pip
+        pyenv rehash; cp pip later
+    """)
+    done = project.inside("--write .", f"{setting}; pip install -q --no-index --target out tool-1*.whl")
+    assert (done.returncode, done.stderr) == (0, "")
+    assert (project.path / "out/tool.py").exists()
+    assert project.outside("ls -A ~/.pyenv/shims; rm -r ~/.pyenv") == "pip\n"
+
+
+@pytest.mark.parametrize(
+    ("variable", "shims"),
+    [
+        ("", ".rbenv/shims"),
+        ("", ".asdf/shims"),
+        ("ASDF_DATA_DIR=$HOME/data", "data/shims"),
+        ("PATH=$HOME/other/shims:$PATH", "other/shims"),
+    ],
+)
+def test_a_version_manager_can_write_its_shims_and_nothing_else(host, project, variable, shims):
+    project.outside(f"mkdir -p ~/{shims}; touch ~/{shims}/old")
+    script = f"rm ~/{shims}/old && touch ~/{shims}/new && ! touch ~/{shims}/../version 2>/dev/null"
+    command = shlex.join(map(str, host.dnsproxy("--write", ".", "sh", "-c", script)))
+    assert project.outside(f"{variable} {command} 2>&1; ls ~/{shims}; rm -r ~/{shims}") == "old\n"
 
 
 def test_a_login_that_is_renewed_outside_is_seen_inside(host, project):

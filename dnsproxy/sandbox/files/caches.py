@@ -30,6 +30,9 @@ _FOLDERS: Final = {
 }
 # These are never created, because pipx chooses its home by which folder exists.
 _IF_PRESENT: Final = (".local/pipx", ".local/share/pipx", ".local/state/pipx")
+# A version manager writes its small launchers again after each installation, and fails if it cannot. Usually
+# they are on PATH, which shows those of any such program. These also work without that, as in `pyenv exec`.
+_SHIMS: Final = (".asdf/shims", ".pyenv/shims", ".rbenv/shims")
 # These are in such a folder, but nothing would bring them back.
 _EXCEPTIONS: Final = (
     ".cargo/bin",
@@ -44,12 +47,15 @@ _EXCEPTIONS: Final = (
 _INSTALLATIONS: Final = (".local/share/uv/python", ".local/share/uv/tools")
 # The variables with which users move these folders.
 _VARIABLES: Final = {
+    "ASDF_DATA_DIR": ".asdf",
     "CARGO_HOME": ".cargo",
     "GOPATH": "go",
     "GRADLE_USER_HOME": ".gradle",
     "NPM_CONFIG_CACHE": ".npm",
     "npm_config_cache": ".npm",
     "PIPX_HOME": ".local/pipx",
+    "PYENV_ROOT": ".pyenv",
+    "RBENV_ROOT": ".rbenv",
     "UV_PYTHON_INSTALL_DIR": ".local/share/uv/python",
     "UV_TOOL_DIR": ".local/share/uv/tools",
     "XDG_DATA_HOME": ".local/share",
@@ -75,6 +81,12 @@ def _places(home: Path, *names: str) -> Iterator[Path]:
                 yield resolved(moved / name.relative_to(usual))
 
 
+def _shims_on_path() -> Iterator[Path]:
+    for folder in map(Path, os.get_exec_path()):
+        if folder.name == "shims" and folder.is_absolute() and os.access(f"{folder}/", os.X_OK):
+            yield resolved(folder)
+
+
 class Caches:
     """The resolved `folders` of the user's caches. Some may not exist."""
 
@@ -85,9 +97,10 @@ class Caches:
         if home:
             for name, programs in _FOLDERS.items():
                 self._programs |= dict.fromkeys(_places(home, name), programs)
-            self._programs |= dict.fromkeys(filter(os.path.isdir, _places(home, *_IF_PRESENT)), ())
+            self._programs |= dict.fromkeys(filter(os.path.isdir, _places(home, *_IF_PRESENT, *_SHIMS)), ())
             self._exceptions += _places(home, *_EXCEPTIONS)
             self._installations += _places(home, *_INSTALLATIONS)
+        self._programs |= dict.fromkeys(_shims_on_path(), ())
         if chosen := folder_in_variable("XDG_CACHE_HOME"):
             self._programs[chosen] = ()
         self.folders = list(self._programs)
