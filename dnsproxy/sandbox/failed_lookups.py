@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dnsproxy.linux.hosts_file import is_loopback
 from dnsproxy.namemanager import waiting
 from dnsproxy.proxy.events import RequestEvent, ResponseEvent
+from dnsproxy.proxy.records.block_lists import is_verdict
 from dnsproxy.sandbox.record import ENTRIES
 from dnsproxy.sandbox.report import SHOWN
 from dnsproxy.wire import names
@@ -16,6 +17,8 @@ from dnsproxy.wire.message import NXDOMAIN
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+    from dnsproxy.rules.policy import View
 
 _SLOW: Final = 1.0  # seconds after which a query without an answer at the command's end counts as failed
 _TOO_LATE: Final = 5.0  # seconds that the C library waits for an answer
@@ -42,6 +45,7 @@ class FailedLookups:
     """Takes the daemon's events."""
 
     def __init__(self) -> None:
+        self.view: View | None = None  # the command's policy, once the daemon has it
         self._failed: Counter[tuple[bytes, str]] = Counter()  # by name and reason
         self._waiting: dict[tuple[bytes, int], float] = {}  # by name and type, the time of the first query
 
@@ -53,7 +57,7 @@ class FailedLookups:
                     self._waiting.setdefault((name, event.qtype), time.monotonic())
             case ResponseEvent(name=bytes(name)):
                 self._waiting.pop((name, event.qtype), None)
-                reason = _reason(event)
+                reason = _reason(event, self.view)
                 if reason and (len(self._failed) < ENTRIES or (name, reason) in self._failed):
                     self._failed[name, reason] += 1
 
@@ -88,13 +92,16 @@ def lines(rows: list[dict[str, Any]]) -> list[str]:
     return ["allowed, but a lookup failed:", *shown] if shown else []
 
 
-def _reason(response: ResponseEvent) -> str | None:
+def _reason(response: ResponseEvent, view: View | None) -> str | None:
     if response.cause in _REFUSALS:
         return None
     if response.rcode not in (0, NXDOMAIN):
         return _CAUSES.get(response.cause, "upstream")
     # The proxy removes these only for public names. Block lists answer with 0.0.0.0, and mean no address.
-    has_loopback = any(is_loopback(address) and any(address) for address in response.not_learned)
-    if has_loopback and names.is_public(response.name or names.ROOT):
+    name = response.name or names.ROOT
+    removed = [address for address in response.not_learned if is_loopback(address) and any(address)]
+    if removed and view is not None and view.is_under_resolve(name):
+        removed = [address for address in removed if not is_verdict(address)]
+    if removed and names.is_public(name):
         return "loopback"
     return "firewall" if response.held >= _TOO_LATE else None

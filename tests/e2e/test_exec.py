@@ -205,6 +205,23 @@ def test_port_80_leads_only_to_the_allowed_sites_of_an_address(host):
     assert host.probe("--policy web.yaml", everything) == []
 
 
+def test_curl_fetches_a_url_with_an_umlaut(host):
+    """It escapes the path, but sends the query as it was typed."""
+    needs.programs("curl")
+    (host.home / "bücher").write_text("hello")
+    server = host.python, "-um", "http.server", "-b", WWW, "8081"
+    host.serve(host.far, "Serving", *server)
+    url = "http://www.example.test:8081/bücher?autor=müller"
+    done = host.exec("--allow", "www.example.test:8081/HTTP", "env", "LC_ALL=C.UTF-8", "curl", "-sS", url)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "hello", "")
+
+
+def test_the_verdict_of_a_block_list_passes_and_is_not_reported_as_removed(host):
+    (host.home / "mail.yaml").write_text("clients: [host]\nresolve: [listed.example.com]")
+    done = host.exec("--policy", "mail.yaml", "getent", "ahostsv4", "listed.example.com.")
+    assert (done.stdout.split()[:1], done.stderr) == (["127.0.0.2"], "")
+
+
 def test_the_report_names_the_option_that_keeps_a_loopback_address(host):
     allowed = "--allow *.example.com --host-port 7000"
     probe, blocked = "tcp dev.example.com 7000", {"tcp blocked.example.com 7000": "gaierror"}

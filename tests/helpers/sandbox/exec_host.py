@@ -93,6 +93,7 @@ class Host:
         records += [f"six.example.test,{SIX}", f"dual.example.test,{WWW},{DEAD}", f"other.test,{OTHER}"]
         records += [f"example.com,example.org,{PUBLIC}", f"behind.example.test,{BEHIND}"]
         records += ["dev.example.com,127.0.0.1", "blocked.example.com,0.0.0.0", f"wiki.lan.test,{WWW}"]
+        records.append("listed.example.com,127.0.0.2")
         options = ("-dqRhz", "-C/dev/null", "-a127.0.0.53", "--local=/#/")
         zone = [f"--host-record={record}" for record in records]
         zone.append("--cname=alias.example.test,git.example.test")

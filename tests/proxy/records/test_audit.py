@@ -115,6 +115,13 @@ def test_an_address_that_leads_back_stays_and_is_recorded(address, is_recorded):
     assert world.look_up("www.example.com") == ("NOERROR", [])
 
 
+def test_a_verdict_that_resolve_lets_pass_is_no_change():
+    world = Resolver("  mode: audit\n  resolve: [www.example.com]", dns=SETTINGS)
+    world.zone = {"www.example.com": "A 127.0.0.2"}
+    assert world.look_up("www.example.com") == ("NOERROR", ["127.0.0.2"])
+    assert not changes(world)
+
+
 def test_the_key_for_ech_stays_and_the_name_that_it_hides_is_not_held_against_the_client():
     world = observed("www.example.com:443/TLS")
     world.look_up("www.example.com")
