@@ -81,6 +81,8 @@ class CheckedPorts(tuple[PortRange, ...]):
 def _text(value: object) -> str:
     if isinstance(value, str):
         return value
+    if isinstance(value, dict) and list(value.values()) == [None]:  # This is how YAML reads `fd00::`.
+        raise ValueError("expected text: write a value that ends with a colon in quotes")
     raise ValueError("expected text" + (": write it in quotes" if isinstance(value, int | float) else ""))
 
 
@@ -94,9 +96,11 @@ def _pattern(value: object) -> Pattern:
 
 def _mac(value: object) -> bytes:
     text = _text(value)
+    if _BARE_MAC(text):  # It is not read, since the ID of a container looks the same.
+        raise ValueError(f"if {text!r} is a MAC address, write {bytes.fromhex(text).hex(':')}")
     if not _MAC(text):
         raise ValueError(f"invalid MAC address {text!r}: expected the form 52:54:00:12:34:56")
-    mac = bytes.fromhex(text.replace("-", ":").replace(":", ""))
+    mac = bytes.fromhex("".join(group.zfill(2) for group in re.split(r"[-:.]", text)))
     if mac[0] & 1:
         raise ValueError(
             f"{text!r} is a multicast MAC address: use the address of one device, whose first byte is even"
@@ -112,10 +116,13 @@ def _client(value: object) -> Network | bytes | Literal["host"]:
     text = _text(value)
     if text == "host":
         return "host"
-    if _MAC(text):
+    if _MAC(text) or _BARE_MAC(text):
         return _mac(text)
-    if text.replace("-", "").replace("_", "").isalpha():
-        raise ValueError(f"unknown client {text!r}: write host, an address, a network or a MAC address")
+    try:
+        addresses.network(text, strict=False)
+    except ValueError:
+        forms = "host, an address, a network such as 10.1.0.0/16, or a MAC address such as 52:54:00:12:34:56"
+        raise ValueError(f"unknown client {text!r}: write {forms}") from None
     network = addresses.network(text)
     if network.is_loopback:
         raise ValueError(f"{text} is this machine: write host")
@@ -128,7 +135,15 @@ def _loose_prefix(value: object) -> Network:
 
 # --- names of things
 
-_MAC = re.compile(r"[0-9A-Fa-f]{2}([:-][0-9A-Fa-f]{2}){5}").fullmatch
+_MAC = re.compile(
+    r"""
+    [0-9a-f]{1,2}([:-][0-9a-f]{1,2}){5}     # macOS leaves out leading zeros
+    | [0-9a-f]{4}([.-][0-9a-f]{4}){2}       # Cisco and Huawei
+    | [0-9a-f]{6}-[0-9a-f]{6}               # HP
+    """,
+    re.VERBOSE | re.IGNORECASE,
+).fullmatch
+_BARE_MAC = re.compile(r"[0-9A-Fa-f]{12}").fullmatch
 
 
 def _sets(value: object) -> tuple[str, ...]:

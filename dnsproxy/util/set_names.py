@@ -17,6 +17,10 @@ def any_set(text: str) -> str:
         likely = _VERSION_OF_FAMILY.get(family, 6 if name.endswith("6") else 4)
         message = f'invalid set {text!r}: write `set: "{likely}#{family}#{table}#{name}"`'
         raise ValueError(f"{message}; the number in front is its IP version")
+    if text.startswith("@"):  # That is how a rule of nftables names a set.
+        raise ValueError(
+            f'invalid set {text!r}: leave out the @, and add its table, as in "4#inet#TABLE#{text[1:]}"'
+        )
     if "#" not in text:
         if not _SET_NAME(text) or text.startswith("ep."):
             raise ValueError(

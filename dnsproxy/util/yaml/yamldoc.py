@@ -263,7 +263,8 @@ def _problem(document: Document, model: type[BaseModel], fault: Any) -> Problem:
     if kind == "missing" or kind in _EXPECTED or kind in _BOUNDS:
         info = _fields(model, path[:-1]).get(str(path[-1])) if path else None
         message = _with_advice(message, fault, info, str(path[-1])) if info else message
-    if not path and isinstance(document.value, str):  # This is how the file of dnsmasq reads as YAML.
+    # This is how the file of dnsmasq reads as YAML. A single entry is text too, but has other errors.
+    if not path and kind in _EXPECTED and isinstance(document.value, str):
         message += ": write YAML, with lines of the form `key: value`"
     return document.problem(path + getattr(error, "path", ()), message, key=named)
 

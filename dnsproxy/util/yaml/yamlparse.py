@@ -43,6 +43,7 @@ _WORDS = {
 _TAGS = (None, "!", "tag:yaml.org,2002:str")
 _TAGGED = "YAML tags (!...) are not supported: remove the tag, or quote a value that starts with !"
 _NO_COLON = "could not find expected ':'"
+_NO_START_OF_VALUE = ("cannot start any token", "expected node content")
 _LINE_OF_NAMES = re.compile(r"^- +\*|(?:[pP]attern|matchName|allow|resolve):").search
 _UNQUOTED_PATTERN = re.compile(r"(?<=[\s\[,])\*(?![-\w]+(?:[\s,\]}]|$))[^\s,\]}]*")  # but no alias
 
@@ -290,7 +291,8 @@ def _syntax_error(file: str, text: str, error: yaml.MarkedYAMLError) -> Problem:
     written = _line_at(text, mark.index) if mark else ""
     begun = _line_at(text, error.context_mark.index) if error.context_mark else ""
     context = f" ({error.context})" if error.context else ""
-    message = placeholder(written + begun) or f"invalid YAML: {error.problem}{context}{_hint(error, written)}"
+    hint = _hint(error, written, text[mark.index : mark.index + 1] if mark else "")
+    message = placeholder(written + begun) or f"invalid YAML: {error.problem}{context}{hint}"
     if text.lstrip().startswith(("//", "/*")):
         message += "; the file begins with a // or /* comment, which JSON and YAML do not support: remove it"
     if (index := text.find("\xa0")) >= 0:  # from a web page; the parser stumbles some lines later
@@ -304,11 +306,14 @@ def _line_at(text: str, index: int) -> str:
     return text[text.rfind("\n", 0, index) + 1 :].partition("\n")[0].partition(" #")[0].strip()
 
 
-def _hint(error: yaml.MarkedYAMLError, line: str) -> str:
+def _hint(error: yaml.MarkedYAMLError, line: str, character: str) -> str:
+    """Return advice for a syntax error at a character of a line, or ""."""
     if line.startswith("```"):
         return ": remove the lines of the Markdown fence (```)"
-    if "start any token" in (error.problem or ""):
+    if character == "\t":
         return ": indent with spaces, not tabs"
+    if character and (error.problem or "").endswith(_NO_START_OF_VALUE) and character in "@`%:":
+        return f": write a value that begins with {character!r} in quotes"
     if line.startswith("- ") and (error.context or "").startswith("while parsing a block"):
         return ": indent this entry like the others in its list"
     if error.problem == _NO_COLON:
