@@ -18,7 +18,7 @@ from pydantic import AfterValidator, AliasChoices, Field, PlainValidator, Valida
 
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules.cilium import CiliumClusterwideNetworkPolicy, CiliumNetworkPolicy
-from dnsproxy.rules.entries import is_mistyped_address, no_name, split_entry
+from dnsproxy.rules.entries import ends_like_list, is_mistyped_address, no_name, split_entry
 from dnsproxy.rules.fields import (
     LENIENT,
     MAX_RANGE,
@@ -122,6 +122,15 @@ def _without_stray_space(entry: object) -> object:
     return entry
 
 
+def _refuse_path(text: str) -> None:
+    """Raise ValueError for `lists/ads.txt`, which would get the advice for a URL with a path."""
+    folder, slash, _ = text.partition("/")
+    if slash and ends_like_list(text) and (folder == "." or folder.replace("-", "_").isidentifier()):
+        raise ValueError(
+            f"{text!r} is the path of a file: to use a list, write {{file: {text}}} in a policy file"
+        )
+
+
 def _list_file(path: str) -> str:
     if "://" in path:
         raise ValueError("dnsproxy downloads nothing: save the list below the directory of this policy")
@@ -185,6 +194,7 @@ class Resolve(_Entry):
     def _short_form(cls, value: Any, info: ValidationInfo) -> Any:  # noqa: ANN401 - any plain value
         if not isinstance(value, str):
             return _without_stray_space(value)
+        _refuse_path(value)
         if info.context == LENIENT:
             subject, colon, ports = value.partition(":")
             if is_mistyped_address(subject):
@@ -289,6 +299,7 @@ class Deny(_Entry):
     def _short_form(cls, value: Any) -> Any:  # noqa: ANN401 - any plain value
         if not isinstance(value, str):
             return _without_stray_space(value)
+        _refuse_path(value)
         subject, ports, is_address = split_entry(value)
         if ports and not is_address:
             raise ValueError(denied_on_all_ports(subject))
@@ -441,6 +452,9 @@ class ShortPolicy(EgressPolicy):
 # --- texts to objects
 
 NO_KIND = "expected an object with apiVersion and kind, such as dnsproxy/v1 and EgressPolicy"
+NAME_OF_SHORT_FILE = (
+    "A policy in short form has the name of its file, in which only the letters a to z and the digits count"
+)
 _ENTRIES_SHOWN = 20
 _LONGEST_SHORT_NAME = MAX_ENDPOINT_NAME - 10  # Its endpoints may need a number behind it.
 _WHOLE_POLICY = """to allow this host only these names, write:
@@ -527,12 +541,11 @@ def _head(document: Document) -> tuple[object, object]:
 
 
 def is_short_form(value: object) -> bool:
-    """Tell whether a document is meant as a policy in short form, also if `clients` is misspelt."""
+    """Tell whether a document is meant as a policy in short form, also if its keys are misspelt."""
     if not isinstance(value, dict) or not value.keys().isdisjoint(("apiVersion", "kind", "metadata")):
         return False
-    return "clients" in value or (
-        len(value) > 1 and not value.keys().isdisjoint(("allow", "resolve", "deny"))
-    )
+    keys = {str(key).lower() for key in value}
+    return "clients" in keys or (len(keys) > 1 and not keys.isdisjoint(("allow", "resolve", "deny")))
 
 
 def _expanded(short: Document) -> ShortPolicy:
@@ -575,13 +588,20 @@ def _policy_around(value: object) -> str:
     return _WHOLE_POLICY + "\n".join(lines)
 
 
+def _capital_kind(value: object) -> str:
+    """Return advice if a document has the key `kind` with capital letters, or else ""."""
+    keys = value if isinstance(value, dict) else ()
+    written = next((key for key in keys if str(key).lower() == "kind" and key != "kind"), None)
+    return f"the case of keys matters, so write {written!r} as 'kind'" if written else ""
+
+
 def _checked(document: Document, *, lenient: bool) -> PolicyObject:
     kind, version = _head(document)
     known = f"supported kinds: {', '.join(KINDS)}"
     if is_short_form(document.value):
         return _expanded(document)
     if kind is None:
-        advice = _policy_around(document.value) or known
+        advice = _capital_kind(document.value) or _policy_around(document.value) or known
         raise DocumentError([replace(document.problem((), f"{NO_KIND}; {advice}"), code="no-kind")])
     if not lenient and (unreplaced := list(islice(placeholders(document.value), MAX_PROBLEMS))):
         raise DocumentError([document.problem(path, message) for path, message in unreplaced])

@@ -19,6 +19,7 @@ _BRACKETED = re.compile(r"\[([^]]*)\](:?)(.*)").fullmatch
 _WITH_PORT = re.compile(r"([^:]+):([-\w/]*)").fullmatch
 _LIKE_IPV4 = re.compile(r"(?:\*\.){0,3}\d+(?:\.(?:[\d*][-\d* ]*|[xX]+))+\.?(?:/[\d.]*)?").fullmatch
 _STARRED_IPV4 = re.compile(r"((?:\d+\.){1,3})[*xX](?:\.[*xX]){0,2}").fullmatch
+_ENDS_LIKE_PORT = re.compile(r"(?:[^.]+\.){2,}\d+|\d+").fullmatch  # but not `web.1`, as Swarm names a task
 _HAS_SECOND_ENTRY = re.compile(r""" - +["'*A-Za-z]""").search
 _PATH = "has a path, but only hosts and ports can be enforced: remove the path to match the whole host"
 
@@ -123,6 +124,16 @@ def almost_address(text: str, ports: str = "") -> str | None:
         return None
     exact = ", ".join(f"{network}{ports}" for network in _networks(text))
     return f"invalid address {text!r}: write {exact or 'an address, or a network such as 192.0.2.0/24'}"
+
+
+def ends_like_list(text: str) -> bool:
+    """Tell whether a text has the ending of a list's file. Neither is a top-level domain."""
+    return text.lower().endswith((".txt", ".list"))
+
+
+def ends_like_port(text: str) -> bool:
+    """Tell whether a text is a bare port, or a name with a port as tcpdump prints it: `example.com.443`."""
+    return text[-1:].isdigit() and _ENDS_LIKE_PORT(text) is not None
 
 
 def is_mistyped_address(text: str) -> bool:

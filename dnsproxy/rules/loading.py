@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DocumentError, Problem, distinct
 from dnsproxy.rules.arrangement import with_short_files
-from dnsproxy.rules.documents import EndpointDocument, Object, read
+from dnsproxy.rules.documents import NAME_OF_SHORT_FILE, EndpointDocument, Object, read
 from dnsproxy.rules.endpoints import (
     HOST_KEY,
     UNIT,
@@ -185,14 +185,14 @@ def _named_twice(objects: Iterable[Object]) -> list[Problem]:
     for each in objects:
         known = first.setdefault(each.title, each)
         if known is not each and not isinstance(each.model, EndpointDocument):
-            message = (
-                f"duplicate {each.title}, first defined at {_place(known)}: rename or remove one of them"
-            )
+            message = f"duplicate {each.title}, first defined at {_place(known)}"
             if each.spec_path:
-                problems.append(each.document.problem(("metadata", "name"), message))
-            else:
+                message += ": rename or remove one of them"
+            elif each.document.file == known.document.file:
                 message += ". A policy in short form has the name of its file, so each needs its own file"
-                problems.append(each.document.problem((), message))
+            else:
+                message += f". {NAME_OF_SHORT_FILE}: rename one of the files"
+            problems.append(each.document.problem(("metadata", "name") if each.spec_path else (), message))
     return problems
 
 

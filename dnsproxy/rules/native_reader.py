@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import TYPE_CHECKING
 
+from dnsproxy.rules import unmatched
 from dnsproxy.rules.clients import Clients
 from dnsproxy.rules.documents import Allow, Deny, EgressPolicy, ShortSpec
 from dnsproxy.rules.fields import EVERY_PORT, Check, CheckedPorts, PortRange
@@ -79,6 +80,7 @@ def native_statement(source: Object, policy: EgressPolicy, lists: Lists | None =
     statement.title = source.title
     statement.lists = tuple(path_of(document.file, name) for name in spec.list_files)
     lists, checks_names = lists or Lists(), policy.metadata.check_names
+    statement.unmatched = tuple(unmatched.of_policy(source, spec, lists.files_beside(document.file)))
 
     if spec.deny:
         rules = reader.rules((*at, "deny"), ((denied.text, None) for denied in spec.deny))

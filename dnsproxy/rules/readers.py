@@ -37,6 +37,7 @@ def statements(
             if source.model.metadata.check_names:
                 statement.grants = entries_of(with_web_checks(parts(statement.grants)))
             found.append(statement)
+            notes += statement.unmatched
         elif isinstance(source.model, CiliumNetworkPolicy):
             found += CiliumReader(source, notes, server_names=server_names).statements(source.model)
         for number, statement in enumerate(found[first:]):

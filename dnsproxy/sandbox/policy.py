@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from dnsproxy.errors import DocumentError, Problem, distinct
 from dnsproxy.explain.why.judge import DENY_OPTION
 from dnsproxy.linux import hosts_file
-from dnsproxy.rules import documents
+from dnsproxy.rules import documents, unmatched
 from dnsproxy.rules.endpoints import Endpoint, built_in_host
 from dnsproxy.rules.entries import split_entry
 from dnsproxy.rules.fields import PING
@@ -52,6 +52,7 @@ def load(options: Options) -> tuple[Contribution, set[str]]:
     own += _denying(endpoint, options)
     entries += lists.lines_with_hints()
     notes += lists.notes
+    notes += unmatched.errors(own)
     notes += _loopback_hints(entries, options.host_ports)
     notes += _ping_notes(entries)
     return Contribution((endpoint,), (*own, *policies), errors=tuple(notes)), missing

@@ -323,3 +323,34 @@ def test_a_reload_names_the_saved_entries_that_keep_a_device_out_of_an_audit(hom
     saved.write_text(saved.read_text() + "  mode: audit\n")
     assert home.post("/v1/reload")[1]["notes"] == []
     assert home.resolves(TV)
+
+
+def test_what_can_match_nothing_stops_no_start_but_no_edit_can_add_it(home):
+    slips = "clients: [0.0.0.0]\ndeny: [ads.txt]\n"
+    (home.policies / "kids.yaml").write_text(slips)
+    (home.policies / "printer.yaml").write_text(document("Endpoint", "printer", addresses=["::2a"]))
+    refused = home.run("reload")
+    assert (refused.returncode, "write {file: ads.txt}" in refused.stderr) == (3, True)
+    assert "printer.yaml" in refused.stderr
+
+    # Without stored rules there is nothing to return to, so the files apply as they are.
+    home.stop()
+    (home.folder / "state/last-rules.jsonl").unlink()
+    home.start()
+    # They are stored now, as after an upgrade. So they hold up no other edit, even if that moves them.
+    (home.policies / "kids.yaml").write_text(slips.replace("[ads", "[other.test, ads"))
+    (home.policies / "tv.yaml").write_text(device("tv", TV).replace("www", "new"))
+    home.start("--take-over")
+    assert home.resolves(TV)
+    status = home.run("status", "--output", "json")
+    critical = [
+        each["code"] for each in json.loads(status.stdout)["findings"] if each["severity"] == "critical"
+    ]
+    assert status.returncode == 1
+    assert set(critical) == {"applies-to-nobody", "policy-unenforced"}
+    assert all(text in status.stdout for text in ("address 0.0.0.0", "address ::2a", "{file: ads.txt}"))
+
+    for name in "kids.yaml", "printer.yaml":
+        (home.policies / name).unlink()
+    assert home.run("reload").returncode == 0
+    assert home.run("status").returncode == 0

@@ -179,6 +179,14 @@ def test_no_wildcard_is_learned(tmp_path):
     assert list(map(Run(policies=[path]).ask, ["c.example.com", "d.example.com"])) == [True, False]
 
 
+def test_no_entry_is_learned_that_check_would_refuse(tmp_path):
+    path, run = tmp_path / "learned.yaml", Run("audit")
+    assert all(map(run.ask, ["notes.txt", "example.com.443", "example.com"]))
+    list(LearnedPolicy(path).write(run.record))
+    assert not sandbox_policy.load(Options(("true",), policies=(path,)))[0].errors
+    assert Run(policies=[path]).ask("example.com")
+
+
 def test_a_plain_list_as_a_policy_is_pointed_to_the_right_option(tmp_path):
     (tmp_path / "names.txt").write_text("example.com\n")
     with pytest.raises(DocumentError, match="for a plain list of names, use --allow-file"):
@@ -211,3 +219,11 @@ def test_a_deny_list_denies_the_same_names_as_in_the_daemon(tmp_path, line):
     view = Run(policies=[tmp_path / "policy.yaml"]).view
     assert not view.verdict(names.from_text("ads.example")).allowed
     assert view.verdict(names.from_text("other.example")).allowed
+
+
+def test_an_entry_that_can_match_nothing_gets_a_note(tmp_path):
+    (tmp_path / "policy.yaml").write_text("clients: [host]\ndeny: [ads.txt]")
+    options = Options(("true",), deny=("0.0.0.0",), policies=(tmp_path / "policy.yaml",))
+    of_file, of_option = sandbox_policy.load(options)[0].errors
+    assert "write {file: ads.txt}" in of_file.message
+    assert "write 0.0.0.0/0" in of_option.message

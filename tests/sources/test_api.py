@@ -99,6 +99,7 @@ async def test_a_change_that_cannot_be_stored_is_in_force_and_the_caller_is_told
         (document("tv"), "default/tv is defined in a policy file: change it there"),
         (document(where="192.0.2.1"), "default/tv and default/ci both use the prefix 192.0.2.1/32"),
         (document(where="192.0.2"), "'192.0.2' is not an address or prefix"),
+        (document(where="0.0.0.0"), "no machine has the address 0.0.0.0"),
     ],
 )
 async def test_an_endpoint_that_cannot_be_is_refused_and_changes_nothing(wrong, message):

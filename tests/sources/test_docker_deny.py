@@ -3,6 +3,7 @@
 import pytest
 
 from dnsproxy.explain.why.judge import rule_place
+from dnsproxy.rules import unmatched
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.policy import Policy
@@ -64,3 +65,13 @@ def test_an_error_in_another_label_does_not_lift_it():
     container = Container(allow="a b!", deny="ads.example")
     assert container.verdict("ads.example").by_deny
     assert not container.verdict("www.example").allowed
+
+
+def test_an_entry_that_can_match_nothing_is_reported_and_the_rest_applies():
+    container = Container(deny="ads.txt, ads.example")
+    (error,) = unmatched.errors(container.policy.statements)
+    assert "'ads.txt' is the name of a file" in error.message
+    assert (container.verdict("ads.example").allowed, container.verdict("www.example").allowed) == (
+        False,
+        True,
+    )

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import Finding
 from dnsproxy.explain.check import partial_files
+from dnsproxy.rules import unmatched
 from dnsproxy.rules.compiled import version_of
 from dnsproxy.sources import host_addresses
 from dnsproxy.wire.addresses import to_text
@@ -24,7 +25,7 @@ def findings(daemon: Daemon) -> Iterator[Finding]:
     statements, table = daemon.files.loaded.policy.statements, daemon.endpoints()
     for error in islice(host_addresses.errors(daemon.settings, statements, table.host_addresses), _SHOWN):
         fix = "correct the file, and run `dnsproxy reload`"
-        yield Finding("applies-to-nobody", "critical", error.file, str(error), fix)
+        yield Finding(unmatched.NO_CLIENT, "critical", error.file, str(error), fix)
     for part, message in islice(partial_files.parts(table), _SHOWN):
         yield Finding("listed-in-part", "note", part.key, message, partial_files.ADVICE)
     if not daemon.settings.firewall.governs:  # Otherwise the state of the firewall has these gaps.

@@ -34,6 +34,7 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
     from dnsproxy.firewall import capacity
     from dnsproxy.install import service
     from dnsproxy.linux import host
+    from dnsproxy.rules import unmatched
     from dnsproxy.rules.statements import lists_of
     from dnsproxy.sources import files, folder, host_addresses, name_checks, set_limits, units
 
@@ -65,6 +66,7 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
             faults += files.mistakes_of_edit(settings, last_rules.last_in_force(settings), loaded)
         if lists := lists_of(policy.statements):
             faults += service.problems(file, settings, [(path, "") for path in sorted(lists)])
+    faults += unmatched.errors(policy.statements, policy.notes)
     faults += units.unknown_users(table)
     faults += capacity.problems(policy, table.endpoints, firewall=not settings or settings.firewall.governs)
     return CheckedFiles(selection.texts, table, policy, list(dict.fromkeys(faults)), notes)

@@ -108,6 +108,7 @@ def read(
     else:
         assert isinstance(source.model, EgressPolicy)
         found = [native_statement(source, source.model)]
+        notes += found[0].unmatched
         _complete_service_names(found[0], source.model.namespace, domain)
     guards, inside = _guards(groups), (groups.of(Part.NETWORKS), groups.of(Part.STRAYS))
     for statement in found:
