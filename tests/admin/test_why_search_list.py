@@ -1,5 +1,6 @@
 """What `why` says when a resolver's search list is involved."""
 
+from dataclasses import replace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -11,6 +12,8 @@ from dnsproxy import config
 from dnsproxy.admin.why import why
 from dnsproxy.explain.why import probe
 from dnsproxy.explain.why.facts import Reply
+from dnsproxy.rules.endpoints import Endpoint
+from dnsproxy.wire import names
 
 CLIENT = document("Endpoint", "ci", addresses=["10.1.0.5"])
 POD_DOMAINS = ".default.svc.cluster.local", ".svc.cluster.local", ".cluster.local"
@@ -22,8 +25,8 @@ def world_with(documents):
     return world
 
 
-def ask_in_turn(world, *names):
-    for name in names:
+def ask_in_turn(world, *asked):
+    for name in asked:
         world.now += 0.01
         world.ask(name)
 
@@ -93,3 +96,16 @@ async def test_variants_of_allowed_names_do_not_hide_the_refusals_of_a_pod(key):
     found = await why(world.state, CI)
     refused = [line.split()[1] for line in evidence_lines(found) if line.startswith("refused")]
     assert refused == ["b.example.net,", "a.example.net,"]
+
+
+async def test_variants_do_not_hide_the_refusals_of_a_container_that_has_ended():
+    world = world_with(CLIENT + native("ci"))
+    without_container = world.force
+    container = Endpoint("docker", "job", {"dnsproxy.allow": ""}, (), source="docker")
+    world.enforce(replace(world.force, endpoints=world.endpoints.beside([container])))
+    for text in "a.example.net", "a.example.net.lan":
+        name = names.from_text(text)
+        world.exchange.seen.query(container.key, name, world.view().verdict(name), world.now)
+    world.enforce(without_container)
+    lines = evidence_lines(await why(world.state, container.key))
+    assert [line.split()[1] for line in lines if line.startswith("refused")] == ["a.example.net,"]
