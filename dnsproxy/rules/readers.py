@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from dnsproxy.rules import unmatched
 from dnsproxy.rules.cilium import CiliumNetworkPolicy
 from dnsproxy.rules.cilium_reader import CiliumReader
 from dnsproxy.rules.documents import EgressPolicy
@@ -40,6 +41,8 @@ def statements(
             notes += statement.unmatched
         elif isinstance(source.model, CiliumNetworkPolicy):
             found += CiliumReader(source, notes, server_names=server_names).statements(source.model)
+            for statement in found[first:]:
+                statement.unmatched = tuple(unmatched.of_denials(statement))
         for number, statement in enumerate(found[first:]):
             list_texts = lists.texts.values() if lists else ()
             statement.origin = hash((repr(source.document.value), number, server_names, *list_texts))

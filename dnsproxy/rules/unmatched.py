@@ -15,7 +15,7 @@ from ipaddress import ip_network
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.errors import distinct
+from dnsproxy.errors import Problem, distinct
 from dnsproxy.rules.clients import as_text
 from dnsproxy.rules.documents import Allow, Deny, EndpointDocument, Resolve, ShortSpec
 from dnsproxy.rules.entries import ends_like_list, ends_like_port
@@ -24,7 +24,6 @@ from dnsproxy.wire import addresses, names
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator
 
-    from dnsproxy.errors import Problem
     from dnsproxy.rules.clients import Client
     from dnsproxy.rules.documents import EgressPolicySpec, Object
     from dnsproxy.rules.statements import Statement
@@ -67,6 +66,16 @@ def of_policy(source: Object, spec: EgressPolicySpec, files_beside: Container[st
                 yield replace(
                     source.document.problem((*source.spec_path, key, place), message), code=NO_TARGET
                 )
+
+
+def of_denials(statement: Statement) -> Iterator[Problem]:
+    """Yield an error for each item of Cilium's `egressDeny` whose peers only a cluster knows."""
+    message = (
+        "only a Kubernetes cluster knows these peers, so they would stay open: list their addresses under "
+        "toCIDR. If this policy is for a cluster, check it with --kubernetes"
+    )
+    for rule in (denial.rule for denial in statement.denials if denial.peers.opaque):
+        yield Problem(rule.file, rule.line, rule.column, rule.path, message, NO_TARGET)
 
 
 def _of_clients(source: Object, path: Path, clients: Iterable[Client | str]) -> Iterator[Problem]:

@@ -1,5 +1,7 @@
 """Ordinary slips in a policy are read as they are meant, or get a message with their cause."""
 
+import json
+
 import pytest
 from helpers.router.home import document
 
@@ -55,6 +57,26 @@ def test_a_list_beside_the_policy_is_no_name(check, key, name):
 def test_an_entry_that_can_match_nothing_is_an_error(check, entries, advice):
     code, output = check(CLIENT + entries, {"real.txt": "ads.example.com\n"})
     assert (code, advice in output) == (3, True), output
+
+
+@pytest.mark.parametrize(
+    "peers",
+    [
+        {"toEndpoints": [{"matchLabels": {"app": "db"}}]},
+        {"toServices": [{"k8sService": {"serviceName": "db"}}]},
+        {"toEntities": ["cluster"]},
+        {"toCIDRSet": [{"cidr": "10.0.0.0/8"}, {"cidrGroupRef": "office"}]},
+    ],
+)
+def test_a_denial_of_peers_that_only_a_cluster_knows_is_an_error_elsewhere(check, peers):
+    def policy(key):
+        head = {"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": "web"}}
+        return json.dumps(head | {"spec": {"endpointSelector": {}, key: [peers]}})
+
+    code, output = check(policy("egressDeny"))
+    assert (code, "spec.egressDeny[0]: only a Kubernetes cluster knows" in output) == (3, True), output
+    assert check(policy("egressDeny"), options=["--kubernetes"])[0] == check(policy("egress"))[0] == 0
+    assert load([("policy.yaml", policy("egressDeny"))])[1].statements  # It stops no start.
 
 
 def test_a_name_that_could_exist_stays_valid(check):

@@ -187,6 +187,21 @@ def test_no_entry_is_learned_that_check_would_refuse(tmp_path):
     assert Run(policies=[path]).ask("example.com")
 
 
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("deny.json", '{"clients": ["host"], "deny": ["a.test"'),
+        ("deny.yaml.txt", "clients: [host]\ndeny: [a.test]"),
+    ],
+)
+def test_a_policy_that_would_be_left_out_of_a_folder_is_an_error(tmp_path, name, text):
+    (tmp_path / "allow.yaml").write_text("clients: [host]\nallow: ['*.test']\n")
+    assert Run(policies=[tmp_path]).ask("a.test")
+    (tmp_path / name).write_text(text)
+    with pytest.raises(DocumentError, match=name):
+        sandbox_policy.load(Options(("true",), policies=(tmp_path,)))
+
+
 def test_a_plain_list_as_a_policy_is_pointed_to_the_right_option(tmp_path):
     (tmp_path / "names.txt").write_text("example.com\n")
     with pytest.raises(DocumentError, match="for a plain list of names, use --allow-file"):
