@@ -56,15 +56,15 @@ class BoundListeners(NamedTuple):
 async def read_documents(
     config: Config, way: WayToRun, given: Loaded | None, *, take_over: bool
 ) -> tuple[Loaded, DocumentError | None]:
-    """Return the documents to start with. If they are the stored ones, also return the error in the files."""
+    """Return the documents to start with. If some are stored ones, also return the reason for that."""
     error_in_files = None
     if way is WayToRun.STANDALONE and not take_over:
         # A typo must not leave the machine without DNS. A take-over may fail: the former daemon then goes on.
         loaded, error_in_files = await asyncio.to_thread(last_rules.load_at_start, config)
     elif way is WayToRun.STANDALONE:
         loaded = await asyncio.to_thread(last_rules.load_files, config)
-        if loaded.held:
-            raise DocumentError(list(loaded.held))
+        if loaded.not_applied:
+            raise DocumentError(list(loaded.not_applied))
     else:
         loaded = given or await asyncio.to_thread(load_documents, config)
     if problems := units.unusable(config, loaded.endpoints, os.geteuid()):

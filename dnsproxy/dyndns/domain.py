@@ -70,7 +70,7 @@ class Documents(NamedTuple):
     domains: tuple[Domain, ...] = ()
     notes: tuple[Problem, ...] = ()
     faults: tuple[Problem, ...] = ()
-    # The files with a syntax error that cannot hold a policy. The loader of policies skips them.
+    # The files with a syntax error. The loader of policies skips those that show no sign of a policy.
     broken: frozenset[str] = frozenset()
 
     def after(self, previous: Documents) -> Documents:

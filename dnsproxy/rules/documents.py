@@ -18,7 +18,7 @@ from pydantic import AfterValidator, AliasChoices, Field, PlainValidator, Valida
 
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules.cilium import CiliumClusterwideNetworkPolicy, CiliumNetworkPolicy
-from dnsproxy.rules.entries import ends_like_list, is_mistyped_address, no_name, split_entry
+from dnsproxy.rules.entries import is_mistyped_address, no_name, split_entry
 from dnsproxy.rules.fields import (
     LENIENT,
     MAX_RANGE,
@@ -125,7 +125,8 @@ def _without_stray_space(entry: object) -> object:
 def _refuse_path(text: str) -> None:
     """Raise ValueError for `lists/ads.txt`, which would get the advice for a URL with a path."""
     folder, slash, _ = text.partition("/")
-    if slash and ends_like_list(text) and (folder == "." or folder.replace("-", "_").isidentifier()):
+    is_folder = folder in ("", ".", "..") or folder.replace("-", "_").isidentifier()
+    if slash and is_folder and "." in text.rpartition("/")[2] and "//" not in text:
         raise ValueError(
             f"{text!r} is the path of a file: to use a list, write {{file: {text}}} in a policy file"
         )

@@ -98,6 +98,9 @@ def about_client(client: Client) -> str | None:
 
 
 def _about_entry(entry: Resolve | Deny, files_beside: Container[str]) -> str | None:
+    for network in getattr(entry, "cidrs", None) or ():
+        if network.num_addresses == 1 and (advice := _advice_without_prefix(network)):
+            return f"no server has the address {as_text(network)}, so `cidrs` lets nothing pass: {advice}"
     if entry.names is not None:
         return _about_name(entry.names.written, files_beside)
     for excepted in entry.exceptions or ():

@@ -14,7 +14,9 @@ it *releases* such a file: it applies it as it is.
 
 from __future__ import annotations
 
+import json
 import os
+import re
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
@@ -70,7 +72,7 @@ def suspicions(before: Loaded, after: Loaded) -> list[Suspicion]:
     return list(found.values())
 
 
-def held_back(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
+def hold_while_running(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
     """Return the documents after an edit that nobody has confirmed. DocumentError if holding is no help."""
     beside = _remembering(beside)
     if mistakes := mistakes_of_edit(config, beside(before), beside(after)):
@@ -79,22 +81,22 @@ def held_back(config: Config, before: Loaded, after: Loaded, beside: Beside) -> 
     return result
 
 
-def held_at_start(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
-    """Return the same for a start, which holds no file if that would free a client that it now restricts."""
+def hold_at_start(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
+    """Return the same for a start, which holds no file if that frees a client that the file restricts."""
     beside = _remembering(beside)
-    result = _without_harm(config, before, after, beside)
+    result = _release_harmful(config, before, after, beside)
 
     # A reload would not confirm a mistake, so the user has to read of that, and not of the held file.
     if mistakes := mistakes_of_edit(config, beside(before), beside(after)):
         if mistakes_of_edit(config, beside(before), beside(result)):
             raise DocumentError(mistakes)
         explained = {mistake.file for mistake in mistakes}
-        others = (problem for problem in result.held if problem.file not in explained)
-        return result._replace(held=(*mistakes, *others))
+        others = (problem for problem in result.not_applied if problem.file not in explained)
+        return result._replace(not_applied=(*mistakes, *others))
     return result
 
 
-def _without_harm(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
+def _release_harmful(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
     """Hold files. If that frees a client, release the files that do so, and begin again."""
     released: set[str] = set()
     while True:
@@ -104,9 +106,19 @@ def _without_harm(config: Config, before: Loaded, after: Loaded, beside: Beside)
         # A device with a new address may be restricted only by a policy that another file has lost.
         completed = with_former_files(config, after, before, held, keeps_edits=True)
         harms = (_harmful_files(beside(wanted), beside(result), held) for wanted in (after, completed))
-        if not (harmful := set[str]().union(*harms)):
+        harmful = {file for files in harms for file in files if not _ends_within_value(file, before, after)}
+        if not harmful:
             return result
         released |= harmful
+
+
+def _ends_within_value(name: str, before: Loaded, after: Loaded) -> bool:
+    """Tell whether a file ends in the beginning of a former value, as 10.0.0.5 is that of 10.0.0.55."""
+    if name not in before.files or name not in after.files:
+        return False
+    last_word = re.split(r"\s", after.files[name].text)[-1]
+    former_values = json.dumps([document.value for document in before.files[name].documents()])
+    return bool(last_word and re.search(f'"{re.escape(last_word)}[^"]', former_values))
 
 
 def _remembering(beside: Beside) -> Beside:
@@ -122,27 +134,37 @@ def _remembering(beside: Beside) -> Beside:
 
 
 def _hold(
-    config: Config, before: Loaded, after: Loaded, beside: Beside, released: set[str]
+    config: Config,
+    before: Loaded,
+    after: Loaded,
+    beside: Beside,
+    released: set[str],
+    futile: frozenset[Problem] = frozenset(),
 ) -> tuple[Loaded, set[str]]:
     """Hold files, apart from `released` ones, until no suspicion is left. Return the result and the files."""
     held: set[str] = set()
-    problems, result = list(after.held), after
+    problems, result = list(after.not_applied), after
     known = before.files.keys() | after.files.keys()
     found = _of_lost_folder(config, before, after) or suspicions(beside(before), beside(after))
     while True:
         further: set[str] = set()
         for problem, files in found:
             candidate = next((file for file in files if file in known and file not in held), None)
-            if files[0] in released or candidate in released:
+            if files[0] in released or candidate in released or problem in futile:
                 continue
-            if candidate is None:  # For example, a new Endpoint has taken the client out of its network.
+            if candidate is None:  # For example, a program has supplied the former policies.
                 raise DocumentError(distinct(each.problem for each in found))
             further.add(candidate)
             problems.append(problem)
         if not further:
+            # A file that was held for a client waits for nothing if a released one frees that client anyway.
+            if remaining := {each.problem for each in found}.intersection(problems):
+                return _hold(config, before, after, beside, released, futile | remaining)
             return result, held
         held |= further
-        result = with_former_files(config, after, before, held)._replace(held=tuple(distinct(problems)))
+        result = with_former_files(config, after, before, held)._replace(
+            not_applied=tuple(distinct(problems))
+        )
         found = suspicions(beside(before), beside(result))
 
 
@@ -211,6 +233,8 @@ def _free_owners(
             (other for other in free.values() if other.prefixes and other.key != endpoint.key), 1
         )
     for prefix in (each for each in endpoint.prefixes if each not in endpoint.found_networks):
+        if prefix in table.claims and table.claims[prefix].key not in free:
+            continue  # It is still restricted, and an Endpoint inside it is an exception on purpose.
         # A network that is cut off before its slash keeps its first address.
         for address in {prefix.network_address, prefix.broadcast_address}:
             owner = table.find(address.packed)

@@ -57,9 +57,8 @@ class Machines:
     ) -> None:
         memory = memory or MachineMemory()
         self.inside = inside
-        self.searched_links = inside or (
-            ["*"] if serves_links else []
-        )  # for the machines of exposed endpoints
+        # The machines of exposed endpoints are looked for on these interfaces.
+        self.searched_links = inside or (["*"] if serves_links else [])
         self.macs: dict[bytes, bytes] = {}
         self.news = asyncio.Event()
         self.neighbours_changed = asyncio.Event()

@@ -101,7 +101,7 @@ async def test_a_retry_does_not_confirm_an_edit_that_frees_an_endpoint(settings,
         await until(lambda: reloader.faults)
         is_mended.set()
         await until(lambda: "cannot be read" not in str(reloader.faults))
-        assert reloader.loaded is former
+        assert reloader.loaded.policy is former.policy
         assert await reloader.now() == []
         assert reloader.loaded is not former
 

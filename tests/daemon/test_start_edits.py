@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 from ipaddress import ip_address
+from pathlib import Path
 
 import pytest
 from helpers.router.home import document, native
@@ -12,7 +13,7 @@ from dnsproxy import config
 from dnsproxy.daemon import last_rules
 from dnsproxy.errors import DocumentError
 from dnsproxy.sources.files import is_enforced, load_documents
-from dnsproxy.sources.held_files import held_back
+from dnsproxy.sources.held_files import hold_while_running
 
 EVERYBODY = document("Endpoint", "everybody", addresses=["0.0.0.0/0"])
 DOMAIN = "apiVersion: dyndns.contrib.strato.com/v1alpha1\nkind: Domain\nspec: [\n"
@@ -69,6 +70,69 @@ def test_a_network_that_is_cut_off_before_its_slash_is_held(site):
     assert site.restricts("10.1.0.7")
 
 
+def test_no_cut_at_any_octet_frees_a_client(site):
+    clients = "10.0.0.55", "10.0.0.66", "10.1.0.0/24"
+    whole = short(*clients) + "# end\n"
+    site.write(tv=whole)
+    site.start()
+    for length in range(len(whole)):
+        site.write(tv=whole[:length])
+        site.start()
+        assert all(map(site.restricts, ("10.0.0.55", "10.0.0.66", "10.1.0.7"))), whole[:length]
+
+
+@pytest.mark.parametrize(
+    ("name", "text"), [("television.yaml", "clients: [10.0.0.5\n"), ("tv.yaml.txt", short("10.0.0.5"))]
+)
+def test_a_faulty_file_may_be_a_renamed_one(site, name, text):
+    site.write(tv=short("10.0.0.5"))
+    site.start()
+    (site.policies / "tv.yaml").unlink()
+    (site.policies / name).write_text(text)
+    for _ in range(2):
+        assert name in site.start()
+        assert site.restricts("10.0.0.5")
+
+
+@pytest.mark.parametrize("copy", ["camera", "zebra"])
+def test_a_repeated_name_is_the_fault_of_the_copy(site, copy):
+    policy = native("tv", "a.test")
+    site.write(tv=document("Endpoint", "tv", addresses=["10.0.0.5"]) + policy)
+    site.start()
+    copied = document("Endpoint", copy, addresses=["10.0.0.6"]) + policy.replace("app: tv", f"app: {copy}")
+    site.write(pc=short("10.0.0.7"), **{copy: copied})
+    assert site.start().startswith(f"{site.policies}/{copy}.yaml")
+    assert (site.restricts("10.0.0.5"), site.restricts("10.0.0.7")) == (True, True)
+
+
+def test_an_exception_at_the_beginning_of_a_network_keeps_no_file_waiting(site):
+    site.write(lan=document("Endpoint", "lan", addresses=["10.1.0.0/24"]) + native("lan", "a.test"))
+    site.start()
+    site.write(printers=document("Endpoint", "printers", addresses=["10.1.0.0/25"]), pc=short("10.0.0.5"))
+    assert site.start() == ""
+    assert list(map(site.restricts, ("10.1.0.7", "10.1.0.200", "10.0.0.5"))) == [False, True, True]
+
+
+def test_a_typo_in_a_policy_stops_no_record_of_its_file(site):
+    record = (Path(__file__).parents[2] / "config/dyndns/domain-full.yaml").read_text() + "\n---\n"
+    site.write(both=record + document("Endpoint", "tv", addresses=["10.0.0.5"]))
+    assert site.start() == ""
+    records = site.loaded.records
+    site.write(both=record + document("Endpoint", "tv", addresses=["10.0.0.500"]))
+    assert "both.yaml" in site.start()
+    assert any(records)
+    assert site.loaded.records == records
+
+
+def test_a_file_that_had_a_policy_is_never_left_to_dyndns(site):
+    site.write(ads="clients: [10.0.0.5]\ndeny: [a.test]\n")
+    site.start()
+    site.write(ads="# The Domain of ads\nclients: [", record="apiVersion: v1\nkind Secret\ndata: [\n")
+    assert "record.yaml" not in (error := site.start())
+    assert ("ads.yaml" in error, len(site.loaded.policy.statements)) == (True, 1)
+    assert [Path(fault.file).name for fault in site.loaded.records.faults] == ["record.yaml"]
+
+
 def test_a_typo_in_a_label_is_named_and_keeps_no_other_file_waiting(site):
     tv = document("Endpoint", "tv", addresses=["10.0.0.5"])
     site.write(devices=tv, policy=native("tv", "a.test"))
@@ -94,10 +158,10 @@ def test_a_faulty_list_keeps_no_other_file_waiting(site):
         "# The Domain of the television\nclients: [10.0.0.5\n",
         "# kind: Secret\nclients: [10.0.0.5\n",
         "clients: [10.0.0.5]\nallow: [Secret.test\n",
-        f"{DOMAIN}---\nclints: [10.0.0.5]\n",
+        f"{DOMAIN}---\nclints: [10.0.0.5]\nallow: []\n",
     ],
 )
-def test_a_syntax_error_is_left_to_dyndns_only_if_each_document_is_a_record(site, text):
+def test_a_syntax_error_is_left_to_dyndns_only_in_a_file_without_a_policy(site, text):
     site.write(tv=short("10.0.0.5"), record=f"# The Policy of our Endpoint\n---\n{DOMAIN}")
     assert (site.start(), len(site.loaded.records.faults)) == ("", 1)
     site.write(tv=text)
@@ -120,7 +184,9 @@ def test_the_policies_stay_beside_docker_if_their_folder_is_not_mounted(tmp_path
     (site.policies / "tv.yaml").unlink()
     if is_gone:
         site.policies.rmdir()
-    held = held_back(site.settings, running, load_documents(site.settings, running), lambda alone: alone)
+    held = hold_while_running(
+        site.settings, running, load_documents(site.settings, running), lambda alone: alone
+    )
     assert held.policy.statements == running.policy.statements
     for _ in range(2):
         assert "in case it is not mounted" in site.start()

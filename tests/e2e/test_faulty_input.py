@@ -258,7 +258,7 @@ def test_the_copy_of_the_last_release_opens_with_all_that_is_now_an_error(site, 
     site.stop()
 
     site.start()
-    site.await_log("starting with the policies that loaded last")
+    site.await_log("starting with their versions that loaded last")
     assert is_restricted(site)
 
 

@@ -141,6 +141,14 @@ def test_localhost_soon_gets_the_loopback_address_while_the_server_is_silent(pol
     assert not world.wanted()
 
 
+def test_the_short_wait_for_localhost_does_not_count_against_the_server():
+    world = World(1, CLIENT)
+    world.ask("app.localhost")
+    world.tick(100.3)
+    assert list(map(outcome, world.replies())) == ["127.0.0.1"]
+    assert [server.failures for server in world.servers] == [0]
+
+
 @FORWARDING_POLICIES
 @pytest.mark.parametrize("rcode", [dns.rcode.SERVFAIL, dns.rcode.REFUSED])
 def test_localhost_gets_the_loopback_address_if_the_server_fails(policy, rcode):

@@ -418,6 +418,16 @@ def test_a_grant_neither_spreads_nor_ends_when_a_machine_comes_back(router, is_f
     assert keys(router) == {"guests", "phones"}
 
 
+def test_a_shortened_grant_does_not_return_from_its_copy(router):
+    edit(router, guests=short("10.2.0.0/24", allow=[B]), phones=short(TV, PC, allow=[A]))
+    grant(router, "10.1.0.5")
+    router.see(TV, 2, "10.2.0.5")
+    shorter = router.run(router.rules.grants.add("default/phones", "granted.test", None, 60, "test"))
+    router.restart()
+    router.run(router.rules.grants.revoke(shorter, "test"))
+    assert grantees(router, "10.1.0.20", "10.2.0.5") == ["10.2.0.5"]
+
+
 def test_a_grant_does_not_spread_when_an_edit_removes_what_had_parted_a_file(router):
     inventory = short("10.1.0.5", "10.2.0.5", allow=[])
     edit(router, vlan=short("10.2.0.0/24", deny=[A]), inventory=inventory)

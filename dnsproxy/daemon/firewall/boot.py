@@ -30,7 +30,7 @@ from dnsproxy.rules.units import SLICES, instance_name
 from dnsproxy.rules.whereabouts import Whereabouts
 from dnsproxy.sources import folder
 from dnsproxy.sources.files import no_documents
-from dnsproxy.sources.held_files import held_at_start
+from dnsproxy.sources.held_files import hold_at_start
 from dnsproxy.sources.inputs import DEFAULT_CONFIG
 from dnsproxy.sources.other_version import Exposure, with_additions
 from dnsproxy.sources.sightings import read_links
@@ -103,18 +103,17 @@ def has_clients(config: Config) -> bool:
     return bool(config.firewall.inside or config.firewall.host or engine_bridges(config))
 
 
-def _load_endpoints(config: Config) -> tuple[EndpointTable, dict[Endpoint, Connections]]:
-    """Return all endpoints, and the rules of those that are enforced. DocumentError for faulty policies."""
-    loaded = last_rules.load_files(config)
+def _endpoints_of(config: Config, loaded: Loaded) -> tuple[EndpointTable, dict[Endpoint, Connections]]:
+    """Return all endpoints, and the rules of those that are enforced. DocumentError for a faulty edit."""
     known = last_machines.load(config.state.directory)
     added, whereabouts = known.added_endpoints(), known.whereabouts
     if not whereabouts.links:  # No daemon has stored them yet.
         with suppress(OSError):
             links = read_links(config.firewall.inside).values()
             whereabouts = Whereabouts(tuple(link for link in links if link.prefixes))
-    if loaded.edit:
-        stored, present = loaded.edit
-        loaded = held_at_start(config, stored, present, lambda alone: _beside(alone, added, whereabouts))
+    if versions := loaded.edit and loaded.edit.take():
+        stored, present = versions
+        loaded = hold_at_start(config, stored, present, lambda alone: _beside(alone, added, whereabouts))
     # The rules of a boot have no clock, so they could free an endpoint whose time is long over.
     counted = (
         each for each, is_timed in added.items() if not is_timed or closed.is_enforced(loaded.policy, each)
@@ -156,7 +155,7 @@ def _for_machines(
 
 def machines_firewall(config: Config) -> ruleset.Firewall:
     """Return the firewall for the enforced devices and this host. DocumentError for faulty policies."""
-    return _for_machines(config, *_load_endpoints(config))
+    return _for_machines(config, *_endpoints_of(config, last_rules.load_files(config)))
 
 
 def blind_firewall(config: Config) -> ruleset.Firewall:
@@ -187,7 +186,7 @@ def _file_text(firewall: ruleset.Firewall) -> str:
 
 
 def _files_of_policies(config: Config) -> dict[Path, str]:
-    """Return the files for the enforced devices, host and users. After an error, they stay as they are."""
+    """Return the files for the enforced devices, host and users. After an error, none of them goes."""
     if not config.firewall.governs:
         return {}
     has_machines = bool(config.firewall.inside or config.firewall.host)
@@ -196,16 +195,30 @@ def _files_of_policies(config: Config) -> dict[Path, str]:
             policies = folder.configured(config.policy, optional=config.has_sources, lenient=True).texts
             if not any("users" in text or "units" in text for _, text in policies):
                 return {}  # Compiling would only delay the boot.
-        endpoints, enforced = _load_endpoints(config)
+        endpoints, enforced = _endpoints_of(config, last_rules.load_files(config))
     except DocumentError:
-        return _present(*_POLICY_FILES) if has_machines else _present(_USERS_FILE, _OPEN_GATES_FILE)
+        return _beside_faulty_files(config) if has_machines else _present(_USERS_FILE, _OPEN_GATES_FILE)
 
     texts = {}
     if users := {ids: rules for endpoint, rules in enforced.items() for ids in closed.user_ids(endpoint)}:
         texts[RULES / _USERS_FILE] = _file_text(closed.for_users(config.sets.table, users))
     if services := [each for each in endpoints.local if each.units and each not in enforced]:
         texts[RULES / _OPEN_GATES_FILE] = "".join(f"{instance_name(each.key)}\n" for each in services)
-    machines = _for_machines(config, endpoints, enforced)
+    return texts | _files_of_machines(_for_machines(config, endpoints, enforced))
+
+
+def _beside_faulty_files(config: Config) -> dict[Path, str]:
+    """Return the present files, with the machines that a start would restrict in spite of the error."""
+    texts = _present(*_POLICY_FILES)
+    with suppress(DocumentError):
+        loaded, _ = last_rules.load_at_start(config)
+        if loaded.inputs is not None:  # Otherwise a start would apply none of the files.
+            texts |= _files_of_machines(_for_machines(config, *_endpoints_of(config, loaded)))
+    return texts
+
+
+def _files_of_machines(machines: ruleset.Firewall) -> dict[Path, str]:
+    texts = {}
     if machines.chains:
         texts[RULES / _MACHINES_FILE] = _file_text(machines)
     # Services with an endpoint do not follow the host's policy. Their gates close those that are enforced.

@@ -28,7 +28,7 @@ def findings(daemon: Daemon) -> Iterator[Finding]:
         yield Finding(unmatched.NO_CLIENT, "critical", error.file, str(error), fix)
     for part, message in islice(partial_files.parts(table), _SHOWN):
         yield Finding("listed-in-part", "note", part.key, message, partial_files.ADVICE)
-    if not daemon.settings.firewall.governs:  # Otherwise the state of the firewall has these gaps.
+    if not daemon.settings.firewall.inside:  # Otherwise the state of the firewall has these gaps.
         for key, gap in islice(sorted(daemon.rulebook.machines.found.gaps.items()), _SHOWN):
             yield Finding("other-version", "critical", key, gap, "list its addresses of both IP versions")
     yield from islice(_unfound_machines(daemon), _SHOWN)

@@ -46,6 +46,7 @@ from dnsproxy.proxy.upstream.schedule import SHORTEST_PATIENCE, Schedule
 from dnsproxy.proxy.upstream.substitutes import Substitutes
 from dnsproxy.wire.actions import LATER
 from dnsproxy.wire.message import is_signed, with_our_size, without_opt
+from dnsproxy.wire.names import LOCALHOST
 from dnsproxy.wire.offsets import AFTER_ID, FLAGS_AND_COUNTS, HEADER_SIZE, ID, TYPE_AND_CLASS_SIZE
 
 if TYPE_CHECKING:
@@ -531,13 +532,15 @@ class Flights:
                 flight.open = False  # Otherwise new queries could keep it alive for ever.
 
         # The server has failed if its attempt is over, or if nobody waits for it any longer.
-        if (not remaining or flight.retry_at <= now) and (server := flight.last_awaited()):
+        # A query below `localhost` waits so briefly that its end says nothing of the server.
+        is_abandoned = not (remaining or all(query.name.endswith(LOCALHOST) for query in late))
+        if (is_abandoned or flight.retry_at <= now) and (server := flight.last_awaited()):
             server.failed(now)
             if self.schedule.fastest_first:  # The others were asked early, so their attempts are over too.
                 for other in flight.awaited_servers(asked_by=now - self._attempt) - {server}:
                     other.failed(now)
             self._dead_flows.doubt(flight)
-        if not remaining:
+        if is_abandoned:
             self._note_unanswered(flight, now)
 
         flight.queries = remaining

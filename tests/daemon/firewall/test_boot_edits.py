@@ -48,6 +48,15 @@ def test_an_edit_that_the_daemon_refuses_frees_no_added_endpoint(settings, tmp_p
     assert boot.saved_files() != before
 
 
+@pytest.mark.parametrize("other", [REST + JOB, "kind: ["], ids=["valid", "faulty"])
+def test_a_boot_closes_the_device_that_has_replaced_another(settings, other):
+    boot.save(settings)
+    (settings.policy.directory / "tv.yaml").write_text(TV.replace("10.0.0.5", "10.0.0.77"))
+    (settings.policy.directory / "rest.yaml").write_text(other)
+    boot.save(settings)
+    assert "10.0.0.77" in "".join(boot.saved_files().values())
+
+
 def test_a_forged_endpoint_with_units_opens_no_gate(settings, tmp_path):
     boot.save(settings)
     before = boot.saved_files()
