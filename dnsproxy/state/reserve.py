@@ -1,7 +1,8 @@
 """Room on the disk that is taken in advance, for the values that must outlive a process on a full disk.
 
-Without it, a restart would bring back a revoked grant, and forget an added endpoint. The file has JSON up to
-its first NUL, or nothing. It is overwritten in place, which needs no free block.
+Without it, a restart would bring back a revoked grant, and forget an added endpoint, and DynDNS could not
+note an update before it sends it. The file has JSON up to its first NUL, or nothing. It is overwritten in
+place, which needs no free block.
 """
 
 from __future__ import annotations
@@ -23,8 +24,13 @@ class Reserve:
 
     def __init__(self, directory: Path) -> None:
         self.values: dict[str, bytes | None] = {}
-        self.is_behind = False  # The file lacks some of `values`, as on a read-only disk.
+        self.unwritten: set[str] = set()  # the keys of `values` that the file lacks, as on a read-only disk
         self._path = directory / FILE
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the file lacks some of `values`."""
+        return bool(self.unwritten)
 
     def allocate(self) -> None:
         """Take the room. On a disk that is full already, the next process tries again."""
@@ -46,13 +52,13 @@ class Reserve:
         """Store other values instead of the present ones."""
         if values == self.values and not self.is_behind:
             return
-        self.values, self.is_behind = values, bool(values)
+        self.values, self.unwritten = values, set(values)
         texts = _fitting_texts(values)
         with suppress(OSError), open(self._path, "r+b", opener=_open_or_create) as file:
             file.write(json.dumps(texts).encode() + b"\0")
             file.flush()
             os.fsync(file.fileno())
-            self.is_behind = len(texts) < len(values)
+            self.unwritten -= texts.keys()
 
 
 def _fitting_texts(values: dict[str, bytes | None]) -> dict[str, str | None]:

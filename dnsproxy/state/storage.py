@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.state.store import Store
+from dnsproxy.state.store import InReserveError, Store
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -34,7 +35,8 @@ class SharedStorage:
 
     async def remember(self, key: str, value: bytes | None) -> None:
         """Store a row; it is on disk when this returns. None deletes it."""
-        await self._keeper.remember(key, value)
+        with suppress(InReserveError):
+            await self._keeper.remember(key, value)
 
 
 def open_storage(folder: Path) -> OwnStorage:
@@ -64,7 +66,8 @@ class OwnStorage:
 
     async def remember(self, key: str, value: bytes | None) -> None:
         """Store a row; it is on disk when this returns. None deletes it."""
-        await self._call(self._store.remember, key, value)
+        with suppress(InReserveError):
+            await self._call(self._store.remember, key, value)
 
     async def close(self) -> None:
         """Close the file."""

@@ -1,14 +1,26 @@
 """The state on a file system that is really full or read-only: a small tmpfs."""
 
+import asyncio
 import os
 import subprocess
-from contextlib import closing, contextmanager, suppress
+import time
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 
 import pytest
-from helpers.patience import PATIENCE, wait_for
+from helpers.dyndns.dyndns_world import OTHER, V4, Home, domain
+from helpers.patience import PATIENCE, soon, wait_for
 from releases.scenario import Daemon, unpack
 
+from dnsproxy.cache.caches import Caches
+from dnsproxy.dyndns.domain import Documents
+from dnsproxy.dyndns.outcomes import Code, Reply
+from dnsproxy.dyndns.states import Clocks
+from dnsproxy.dyndns.sync import Sync
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.state import reserve
+from dnsproxy.state.journal import Journal
+from dnsproxy.state.keeper import Keeper
+from dnsproxy.state.storage import SharedStorage, open_storage
 from dnsproxy.state.store import FILE, Store
 
 pytestmark = [pytest.mark.kernel, pytest.mark.network]
@@ -155,3 +167,69 @@ def test_a_migration_waits_for_room(disk, room):
         store.remember("key", None)
         assert before.tables["lookups"]
         assert store.load() == before
+
+
+@asynccontextmanager
+async def alone(disk):
+    storage = open_storage(disk)
+    yield storage
+    await storage.close()
+
+
+@asynccontextmanager
+async def beside_the_proxy(disk):
+    store = Store(disk)
+    assert store.acquire()
+    keeper = Keeper(Journal(Caches(minimum_ttl=0, addresses_per_name=0, names_per_endpoint=10)), store)
+    await keeper.load()
+    yield SharedStorage(keeper)
+    await keeper.close()
+
+
+class Provider:
+    def __init__(self):
+        self.addresses = []
+
+    async def publish(self, request):
+        self.addresses.append(request.myip)
+        return Reply(Code.GOOD)
+
+
+async def updates_of_a_process(opened, address, hour):
+    """Run DynDNS for one pass, some hours from now. Return the addresses that it has sent."""
+    home, provider, passed = Home(), Provider(), asyncio.Event()
+    home.ipv4 = address
+    clocks = Clocks(lambda: time.monotonic() + hour * 3600, lambda: time.time() + hour * 3600, "one boot")
+    async with opened as storage:
+        sync = Sync(
+            home, provider, None, storage, clocks=clocks, chance=lambda: 0.0, on_pass=lambda _: passed.set()
+        )
+        sync.update(Documents((domain(),)))
+        task = asyncio.create_task(sync.run())
+        await soon(passed.wait())
+        task.cancel()
+        await asyncio.wait([task])
+    return provider.addresses
+
+
+@pytest.mark.parametrize("storage", [alone, beside_the_proxy])
+@pytest.mark.parametrize("has_reserve", [True, False])
+async def test_dyndns_sends_a_new_address_once_on_a_full_disk(disk, storage, has_reserve):
+    assert await updates_of_a_process(storage(disk), V4, hour=0) == [V4]
+    if not has_reserve:
+        (disk / reserve.FILE).unlink()
+    with full(disk):
+        assert await updates_of_a_process(storage(disk), OTHER, hour=1) == ([OTHER] if has_reserve else [])
+        assert await updates_of_a_process(storage(disk), OTHER, hour=2) == []
+    assert await updates_of_a_process(storage(disk), OTHER, hour=3) == ([] if has_reserve else [OTHER])
+
+
+async def test_a_value_that_is_too_large_for_the_reserve_does_not_stop_dyndns(disk):
+    async with alone(disk) as storage:
+        await storage.remember("dyndns/a", b"old")
+        with full(disk):
+            with pytest.raises(DnsproxyError, match="full"):
+                await storage.remember("source/kubernetes", bytes(reserve.SIZE))
+            await storage.remember("dyndns/a", b"new")
+    async with alone(disk) as storage:
+        assert await storage.load() == {"dyndns/a": b"new"}
