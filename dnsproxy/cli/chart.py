@@ -94,13 +94,18 @@ def gate(networks: Path, programs: Path, state: Path, node: str) -> None:
     report, next_warning = "", time.monotonic() + PATIENCE
     while True:
         try:
-            report = cni_gate.follow_agent(report)
+            try:
+                report = cni_gate.follow_agent(report)
+                if report:
+                    folders.follow_network()
+            except (DnsproxyError, OSError, LookupError):
+                folders.remove_copy()
+                raise
             if report:
-                folders.follow_network()
+                folders.check_multus()  # The copy stays, so that Multus finds it at its next start.
             next_warning = time.monotonic() + PATIENCE
         except (DnsproxyError, OSError, LookupError) as error:
             # This process goes on, because its end would make the agent's pod unready.
-            folders.remove_copy()
             if time.monotonic() >= next_warning:
                 next_warning = time.monotonic() + WARNING_PERIOD
                 _warn_of_node(node, f"Pods are not held after a boot of this node: {error}")

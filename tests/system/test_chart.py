@@ -6,6 +6,7 @@ import shlex
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from itertools import product
 
 import pytest
@@ -314,11 +315,16 @@ def test_kubectl_shows_what_became_of_a_policy(cluster):
     )
 
 
-def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
-    # The runtime of n2 has its plugins in another folder. That folder belongs to the host, so n1 gets a copy.
-    node = cluster.nodes["n1"]
-    node.sh("mkdir -p /opt/cni; cp -aT /usr/lib/cni /opt/cni/bin; mount --bind /opt/cni/bin /usr/lib/cni")
+def share_plugins(node):
+    """Put a node's plugins into the usual folder. The runtime's own folder belongs to the host."""
+    if not node.succeeds("test", "/opt/cni/bin", "-ef", "/usr/lib/cni"):
+        node.sh("mkdir -p /opt/cni; cp -aT /usr/lib/cni /opt/cni/bin; mount --bind /opt/cni/bin /usr/lib/cni")
     node.sh("rm -f /etc/containerd/config.toml")  # It is not the one in use, and names that other folder.
+
+
+def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
+    node = cluster.nodes["n1"]
+    share_plugins(node)  # The runtime of n2 keeps its plugins in another folder.
     restrict(cluster, "--set=agent.taintNodes=true")
     has_gate = "test", "-e", "/etc/cni/net.d/00-z-dnsproxy.conflist"
     wait_for(lambda: node.succeeds(*has_gate), "the gate")
@@ -326,6 +332,10 @@ def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
     warning = wait_for(lambda: events(cluster, "n2").get(("Warning", "PodsNotHeld")), "an Event")
     assert "agent.cniBinDirectory" in warning
     assert not cluster.nodes["n2"].succeeds(*has_gate)
+
+    # No policy of the cluster can select a pod in `hooks`.
+    cluster.kubectl("create", "namespace", "hooks")
+    wait_for(lambda: "hooks" in node.sh("cat /var/lib/dnsproxy/cni-gate").split(), "the list of the gate")
 
     # A boot empties /run and the firewall, and the network plugin writes its file again. The agent is late,
     # because its image is missing.
@@ -336,6 +346,10 @@ def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
     node.sh("file=/etc/cni/net.d/10-pods.conflist; jq . $file >/run/new; cp /run/new $file")
     script = f"wget -qO- good.example && ! nc -w 1 {BAD} 80 -e true"
     cluster.apply(pod("early", "n1", "client", script, restartPolicy="Never"))
+    cluster.kubectl("create", "namespace", "unknown")
+    for namespace in "hooks", "unknown":
+        wait_for(partial(cluster.kubectl, "get", "sa", "-n", namespace, "-o", "name"), "a service account")
+        cluster.apply(pod(f"in-{namespace}", "n1", "client", namespace=namespace))
     wait_for(lambda: taints(cluster, "n1") == [TAINT], "the taint")
     cluster.apply(pod("placed", None, "client", nodeSelector={"kubernetes.io/hostname": "n1"}))
     wait_for(lambda: "untolerated taint" in str(events(cluster, "placed")), "the scheduler's refusal")
@@ -344,6 +358,9 @@ def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
         "the gate's refusal",
     )
     assert cluster.get("pod", "early")["status"]["phase"] == "Pending"
+    cluster.wait_until_ready("pod/in-hooks", "-n", "hooks")
+    refusal = "delete the file /var/lib/dnsproxy/cni-gate"
+    wait_for(lambda: refusal in str(cluster.get("events", "-n", "unknown")), "the refusal of a new namespace")
     assert not taints(cluster, "n2")
 
     node.sh(f"ctr -n k8s.io images tag localhost/kept:1 {image}")
@@ -373,6 +390,66 @@ def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
     cluster.wait_until_ready("pod/late")
     assert not node.succeeds(*has_gate)
     cluster.kubectl("delete", "pods", "early", "placed", "offline", "late", "--wait=false")
+    for namespace in "hooks", "unknown":
+        cluster.kubectl("delete", "pods", "--all", "-n", namespace, "--wait=false")
+
+
+# Like Multus, it opens the file of `clusterNetwork` for each pod, and runs the plugins in it.
+MULTUS = """#!/bin/bash
+[ "$CNI_COMMAND" = VERSION ] && exec /opt/cni/bin/bridge
+set -e
+file=$(jq -r .clusterNetwork); file=${file#/host}
+count=$(jq '.plugins | length' "$file"); result=null
+for ((number = 0; number < count; number++)); do
+    request=$(jq -cS --argjson result "${result:-null}" ".plugins[$number] + {cniVersion, name} +
+        if \\$result then {prevResult: \\$result} else {} end" "$file")
+    result=$("/opt/cni/bin/$(jq -r .type <<<"$request")" <<<"$request") || { echo "$result"; exit 1; }
+done
+echo "$result"
+"""
+
+
+@pytest.mark.long
+def test_beside_multus_pods_are_held_or_the_node_says_so_and_they_start_without_the_gate(cluster):
+    node, copy = cluster.nodes["n1"], "/etc/cni/net.d/00-z-dnsproxy.conflist"
+
+    def start_multus(network):
+        settings = {"cniVersion": "1.0.0", "name": "pods", "type": "multus-shim"}
+        node.write("/run/multus.conf", json.dumps(settings | {"clusterNetwork": f"/host{network}"}))
+        node.sh("cp /run/multus.conf /etc/cni/net.d/new; mv /etc/cni/net.d/new /etc/cni/net.d/00-multus.conf")
+
+    def assert_a_pod_starts(name):
+        cluster.apply(pod(name, "n1", "free"))
+        cluster.wait_until_ready(f"pod/{name}")
+
+    share_plugins(node)
+    node.write("/opt/cni/bin/multus-shim", MULTUS)
+    node.sh("chmod +x /opt/cni/bin/multus-shim")
+    restrict(cluster)
+    wait_for(lambda: node.succeeds("test", "-e", copy), "the gate")
+    start_multus("/etc/cni/net.d/10-pods.conflist")
+    warning = wait_for(lambda: events(cluster, "n1").get(("Warning", "PodsNotHeld")), "an Event")
+    assert "Restart the pod of Multus" in warning
+
+    start_multus(copy)
+    assert_a_pod_starts("before-boot")
+    node.sh("rm /run/dnsproxy-gate/opened")
+    cluster.apply(pod("held", "n1", "client"))
+    wait_for(lambda: "has not loaded its rules" in str(events(cluster, "held")), "the gate's refusal")
+
+    cluster.kubectl("delete", "egp,cnp", "--all", "--all-namespaces")
+    wait_for(lambda: node.succeeds("test", "-L", copy), "the link")
+    assert_a_pod_starts("no-policy")
+    cluster.apply(ONE_SITE)
+    wait_for(lambda: node.succeeds("grep", "dnsproxy-gate", copy), "the gate")
+    cluster.helm("uninstall", "dnsproxy", *SYSTEM)
+    for name in "no-agent", "no-plugin":
+        assert_a_pod_starts(name)
+        assert node.sh(f"readlink {copy}").strip() == "10-pods.conflist"
+    node.sh(f"rm /etc/cni/net.d/00-multus.conf {copy}")
+    cluster.kubectl(
+        "delete", "pods", "before-boot", "held", "no-policy", "no-agent", "no-plugin", "--wait=false"
+    )
 
 
 def test_an_undone_template_has_its_own_settings_until_the_configmap_is_replaced(cluster):

@@ -29,6 +29,7 @@ from dnsproxy.kubernetes.agent import node, snapshot
 from dnsproxy.kubernetes.agent.cluster import Cluster
 from dnsproxy.kubernetes.agent.conditions import Conditions
 from dnsproxy.kubernetes.agent.first_lookups import FirstLookups
+from dnsproxy.kubernetes.agent.free_namespaces import FreeNamespaces
 from dnsproxy.kubernetes.agent.guard_events import GuardEvents
 from dnsproxy.kubernetes.agent.interim import Assignment, while_waiting
 from dnsproxy.kubernetes.agent.network_policies import NetworkPolicies
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
     from dnsproxy.kubernetes.api.watch import Watch
     from dnsproxy.proxy.records.seen import Seen
     from dnsproxy.rules.groups import Group
+    from dnsproxy.rules.policy import Policy as WholePolicy
     from dnsproxy.rules.statements import Statement
 
 CACHE_POLL: Final = 0.1  # seconds between two looks at the CNI cache's folder, while a pod is being set up
@@ -103,6 +105,10 @@ class NodeAgent:
         self._conditions = Conditions(self.cluster, self._policies)
         self._network_policies: NetworkPolicies | None = None  # until `run` has a client
         self._may_refuse: Callable[[Contribution], bool] = lambda contribution: contribution.restricts
+        self._whole_policy: Callable[[], WholePolicy] | None = None
+        # The labels that each namespace gives to its pods, as of when the policies were last current.
+        self._namespaces: dict[str, dict[str, str]] | None = None
+        self._free_namespaces = FreeNamespaces()
         self._selecting: list[Policy] = []  # the policies of the draft
         self._wants_backends = False  # `name_of` has needed the backends of Services
         self._named: set[Group] = set()  # all groups that those policies name
@@ -110,7 +116,7 @@ class NodeAgent:
         self._copies: dict[Hashable, Statement] = {}  # the statements of `_last`
         self._last: Contribution | None = None  # the one in force
         self._in_force = Assignment()  # that of `_last`
-        self._due = {"node", "policies", "selection"}  # what has to be read or worked out again
+        self._due = {"node", "policies", "namespaces", "selection"}  # what to read or work out again
         # `_wake` asks for a new contribution, and `_urgent` also ends the pause between two of them.
         self._wake, self._urgent = asyncio.Event(), asyncio.Event()
 
@@ -142,6 +148,7 @@ class NodeAgent:
         self._outages.lost = services.lost_queries
         self._first_lookups.look_up = services.look_up
         self._may_refuse = services.may_refuse
+        self._whole_policy = services.whole_policy
 
     def observe(self, seen: Seen) -> None:
         """Report the refused names in `seen`, and hide those there that search lists make."""
@@ -221,13 +228,25 @@ class NodeAgent:
                         await publish(contribution)
                         # The folder of the report is in memory, so this waits for no disk.
                         holds = self._settings.unknown == "hold" and self._may_refuse(contribution)
-                        cni_gate.report(holds=holds)
+                        cni_gate.report(holds=holds, passing=self._passing_namespaces() if holds else None)
                 await first(self._urgent.wait(), asyncio.sleep(pause))
+
+    def _passing_namespaces(self) -> list[str] | None:
+        """Return the namespaces whose pods need not wait after a boot; None until the cluster is read."""
+        statements = [statement for policy in self._policies for statement in policy.statements]
+        if self._whole_policy is not None:
+            whole = self._whole_policy()
+            if whole.enforcement == "always":
+                return []
+            statements += (statement for statement in whole.statements if statement.source == "files")
+        if self._namespaces is None:
+            return None
+        return self._free_namespaces.find(self._namespaces, statements)
 
     # -- changes ----------------------------------------------------------------------------------------
 
     def _mark_due(self, *parts: str) -> None:
-        """Ask for a new draft at once. `parts` says what to read again first: "node" or "policies"."""
+        """Ask for a new draft at once. `parts` says what to read again first, such as "node"."""
         self._due.update(parts, ["selection"])
         self._urgent.set()
         self._wake.set()
@@ -244,11 +263,9 @@ class NodeAgent:
             self._mark_due("policies")
         elif watch is cluster.local_pods:
             self._mark_due("node")
-        elif (
-            item is None
-            or watch is cluster.namespaces
-            or (watch is cluster.nodes and item.name == cluster.node)
-        ):
+        elif watch is cluster.namespaces:
+            self._mark_due("namespaces")
+        elif item is None or (watch is cluster.nodes and item.name == cluster.node):
             self._mark_due()
 
     async def _follow_node(self) -> None:
@@ -311,6 +328,11 @@ class NodeAgent:
         due, self._due = self._due, set()
         # Before any await: a pod must not be newer than the policies, nor its address newer than the links.
         listed = self._pods_with_known_policies()
+        if "namespaces" in due and not self._is_behind():
+            namespaces = {name: self.cluster.labels(name, {}) for name in self.cluster.namespaces.objects}
+        else:
+            namespaces = None
+            self._due |= due & {"namespaces"}
         try:
             if "policies" in due:
                 await self._read_policies()
@@ -324,13 +346,18 @@ class NodeAgent:
         except BaseException:
             self._due |= due  # The work is still due at the next attempt.
             raise
+        if namespaces is not None:
+            self._namespaces = namespaces
+
+    def _is_behind(self) -> bool:
+        """Tell whether policies or namespaces may be missing, as they are just after an outage."""
+        return any(watch.is_behind for watch in self.cluster.selection_watches)
 
     def _pods_with_known_policies(self) -> list[Pod]:
         """Return the pods of this node, except those that have come while their policies may be unknown."""
         # After an outage, each watch comes back at its own time, and a new pod may have a new policy.
         pods = self.cluster.local_pods.objects.values()
-        is_behind = any(watch.is_behind for watch in self.cluster.selection_watches)
-        if self._admitted_uids is None or not is_behind:
+        if self._admitted_uids is None or not self._is_behind():
             self._admitted_uids = {pod.uid for pod in pods}
         return [pod for pod in pods if pod.uid in self._admitted_uids]
 

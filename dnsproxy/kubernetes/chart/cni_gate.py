@@ -6,6 +6,13 @@ when it is needed. The runtime takes the first file of the folder, so ours is a 
 The plugin looks at two files. WANTED outlives a boot; without it, the plugin deletes our copy. So whoever
 has the agent's state directory can turn the gate off. OPENED is in /run, and goes with the rules.
 
+Each line of WANTED is a namespace in which no enforced policy could select a pod. Such pods do not wait,
+since the agent's own pod may need one of them, such as a registry. So an empty file holds all pods.
+
+Multus puts its own file before ours, and chooses the next one as the pods' network, once at its start. If
+that file went away, no pod would start. So beside Multus, our copy is not deleted, but becomes a link to its
+source.
+
 The agent may not change programs on the node. It only writes REPORT, which a container beside it follows.
 A plugin that the runtime cannot run would keep all pods from starting, so in doubt none is installed.
 """
@@ -19,19 +26,24 @@ import shlex
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.util.replacing import replace_file
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 PLUGIN: Final = "dnsproxy-gate"
 # Multus takes the first file after its own 00-multus.conf for the network of the pods.
 NETWORK: Final = "00-z-dnsproxy.conflist"
 WANTED: Final = Path("/var/lib/dnsproxy/cni-gate")
 OPENED: Final = Path("/run/dnsproxy-gate/opened")
-# It exists once the agent has loaded its rules, and says "hold" if the next boot has to hold the pods.
+# It exists once the agent has loaded its rules, and says "hold" if the next boot has to hold the pods. If the
+# agent has read the cluster, a line break and the text for WANTED follow.
 REPORT: Final = Path("/run/dnsproxy-report/gate")
 NODE: Final = Path("/node")  # The container has some folders of the node below this one.
+_MULTUS: Final = "00-multus.conf", "00-multus.conflist"
 _TOOLS: Final = "sh", "cat", "rm", "sleep"  # which the plugin runs
 # Some systems without a shell have a stand-in of that name, which runs no scripts.
 _SHELLS: Final = "sh", "ash", "bash", "busybox", "dash"
@@ -54,15 +66,25 @@ class Gate(NamedTuple):
         """The folder of CNI plugins as the container sees it."""
         return NODE / self.programs_on_node.relative_to("/")
 
-    def _script(self) -> bytes:
+    def _script(self, source: Path) -> bytes:
         script = Path(__file__).with_suffix(".sh").read_text()
-        paths = {
-            "@NETWORK@": self.networks_on_node / NETWORK,
-            "@WANTED@": self.state_on_node / WANTED.name,
-            "@OPENED@": OPENED,
+        wanted = self.state_on_node / WANTED.name
+        refusal = {
+            "cniVersion": "1.0.0",
+            "code": 11,  # "try again later"
+            "msg": "the dnsproxy agent of this node has not loaded its rules since the boot",
+            "details": f"to start pods without restrictions, delete the file {wanted} on the node",
         }
-        for placeholder, path in paths.items():
-            script = script.replace(placeholder, shlex.quote(str(path)))
+        values = {
+            "@NETWORKS@": self.networks_on_node,
+            "@COPY@": NETWORK,
+            "@SOURCE@": source.name,
+            "@WANTED@": wanted,
+            "@OPENED@": OPENED,
+            "@REFUSAL@": json.dumps(refusal),
+        }
+        for placeholder, value in values.items():
+            script = script.replace(placeholder, shlex.quote(str(value)))
         return script.encode()
 
     def follow_network(self) -> None:
@@ -70,10 +92,12 @@ class Gate(NamedTuple):
 
         DnsproxyError says why this node cannot have the gate.
         """
-        if not WANTED.exists():
+        source = self._first_network()
+        # The name of our file promises a list of plugins, so it cannot be a link to a single plugin's file.
+        needs_copy = self._stays_for_multus() and source is not None and source.suffix != ".conflist"
+        if not (WANTED.exists() or needs_copy):
             self.remove_copy()
             return
-        source = self._first_network()
         if source is None:
             if (self.networks / NETWORK).exists():  # Some plugins delete their file when the node shuts down.
                 return
@@ -96,20 +120,51 @@ class Gate(NamedTuple):
             network = {"cniVersion": network["cniVersion"], "name": network["name"], "plugins": [network]}
         # A service mesh may add its own plugin to our copy, so only a change of the source replaces that.
         checksum, copy = sha256(text.encode()).hexdigest(), self.networks / NETWORK
-        if not copy.exists() or checksum not in copy.read_text() or not self._is_installed():
+        if not copy.exists() or checksum not in copy.read_text() or not self._is_installed(source):
             self._check_node([plugin["type"] for plugin in network.get("plugins", ())])
-            replace_file(self.programs / PLUGIN, self._script(), 0o755)
+            replace_file(self.programs / PLUGIN, self._script(source), 0o755)
             network["plugins"] = [*network.get("plugins", ()), {"type": PLUGIN, "copyOf": checksum}]
             replace_file(copy, json.dumps(network, indent=2).encode(), 0o600)
 
     def remove_copy(self) -> None:
         """Take the plugin out of the network."""
+        copy = self.networks / NETWORK
         with suppress(OSError):  # It is missing, or this node has no such folder.
-            (self.networks / NETWORK).unlink()
+            if not self._stays_for_multus():
+                copy.unlink()
+                return
+            source = self._first_network()
+            if source and source.suffix == ".conflist" and copy.resolve() != source.resolve():
+                draft = copy.with_name(".dnsproxy-link")
+                draft.unlink(missing_ok=True)
+                draft.symlink_to(source.name)  # Multus sees this folder under another path.
+                draft.replace(copy)
 
-    def _is_installed(self) -> bool:
+    def check_multus(self) -> None:
+        """Raise DnsproxyError if pods have to be held, but Multus does not run our plugin for them."""
+        # One kind of Multus names the file that it has chosen, and the other includes its content.
+        text = self._multus_settings()
+        if WANTED.exists() and text and NETWORK not in text and PLUGIN not in text:
+            raise DnsproxyError(
+                f"Multus does not use {self.networks_on_node / NETWORK} as the network of the pods. Restart "
+                "the pod of Multus on this node. If its settings name another file, remove that name first, "
+                "or set agent.taintNodes=true instead"
+            )
+
+    def _multus_settings(self) -> str:
+        for name in _MULTUS:
+            with suppress(FileNotFoundError):
+                return (self.networks / name).read_text(errors="replace")
+        return ""
+
+    def _stays_for_multus(self) -> bool:
+        """Tell whether Multus may have chosen our file, even if that has been deleted since."""
+        has_multus = any((self.networks / name).exists() for name in _MULTUS)
+        return has_multus and (os.path.lexists(self.networks / NETWORK) or NETWORK in self._multus_settings())
+
+    def _is_installed(self, source: Path) -> bool:
         plugin = self.programs / PLUGIN
-        return plugin.exists() and plugin.read_bytes() == self._script()
+        return plugin.exists() and plugin.read_bytes() == self._script(source)
 
     def _check_node(self, plugins: list[str]) -> None:
         """Raise DnsproxyError unless the runtime will find our plugin beside these, and can run it."""
@@ -143,9 +198,14 @@ class Gate(NamedTuple):
         return None
 
 
-def report(*, holds: bool) -> None:
-    """Say that the agent has loaded its rules, and whether a boot has to hold the pods."""
+def report(*, holds: bool, passing: Iterable[str] | None = None) -> None:
+    """Say that the agent has loaded its rules, and whether a boot has to hold the pods.
+
+    The pods in the namespaces `passing` need not wait. With None, the node keeps the list that it has.
+    """
     text = "hold" if holds else "free"
+    if holds and passing is not None:
+        text += "\n" + "".join(f"{namespace}\n" for namespace in passing)
     if REPORT.parent.is_dir() and _reported() != text:  # Only a pod with the gate has that folder.
         replace_file(REPORT, text.encode(), 0o644)
 
@@ -155,15 +215,24 @@ def _reported() -> str:
 
 
 def follow_agent(last_report: str) -> str:
-    """Open the gate and decide on the next boot, if the agent has a new report. Return its report."""
+    """Open the gate and decide on the next boot, if the agent has a new report. Return the one in effect."""
     # Only a change counts, because during an upgrade the former pod must not undo what the new one does.
     current = _reported()
-    if current != last_report:
-        OPENED.touch()
-        if current == "hold":
-            WANTED.touch()
-        else:
-            withdraw()
+    if current == last_report:
+        return current
+    OPENED.touch()
+    order, has_list, namespaces = current.partition("\n")
+    if order != "hold":
+        withdraw()
+    elif not has_list:
+        WANTED.touch()
+    else:
+        try:
+            replace_file(WANTED, namespaces.encode(), 0o644)
+        except OSError:
+            # The old list may have a namespace that has a policy now. An empty one fits on a full disk.
+            WANTED.write_bytes(b"")
+            return "hold\n"
     return current
 
 

@@ -1,10 +1,13 @@
 #!/bin/sh
 # A chained CNI plugin that dnsproxy has installed. After a boot, it lets no pod start until the node's
-# agent has loaded its rules.
+# agent has loaded its rules, apart from those in the namespaces that the file $wanted lists.
 PATH=$PATH:/usr/bin:/bin
-network=@NETWORK@
+networks=@NETWORKS@
+copy=$networks/@COPY@
+source=@SOURCE@
 wanted=@WANTED@
 opened=@OPENED@
+refusal=@REFUSAL@
 
 input=$(cat)
 case $CNI_COMMAND in
@@ -16,13 +19,26 @@ case $CNI_COMMAND in
 esac
 
 # The agent was removed from this node, or no policy is enforced any more.
-[ -e "$wanted" ] || rm -f "$network"
+if [ ! -e "$wanted" ]; then
+    if [ ! -e "$networks/00-multus.conf" ] && [ ! -e "$networks/00-multus.conflist" ]; then
+        rm -f "$copy"
+    elif [ -f "$copy" ] && [ ! -L "$copy" ] && [ -f "$networks/$source" ]; then
+        # Multus may open the copy for each pod. As a link, it follows the network without us.
+        case $source in *.conflist) ln -sf "$source" "$copy" ;; esac
+    fi
+fi
+
+is_listed() {
+    while read -r namespace; do
+        case ";$CNI_ARGS;" in *";K8S_POD_NAMESPACE=$namespace;"*) return 0 ;; esac
+    done
+    return 1
+}
 
 seconds=0
-while [ -e "$wanted" ] && [ ! -e "$opened" ]; do
+while [ -e "$wanted" ] && [ ! -e "$opened" ] && ! is_listed <"$wanted"; do
     if [ $seconds -ge 5 ]; then
-        echo '{"cniVersion":"1.0.0","code":11,"msg":"the dnsproxy agent of this node has not loaded its rules since the boot",'
-        echo "\"details\":\"to start pods without restrictions, delete the file cni-gate in the agent's state directory\"}"
+        printf '%s\n' "$refusal"
         exit 1
     fi
     sleep 1
