@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -71,7 +72,8 @@ def controller(
         "ipv6": _checked("--ipv6-source", ipv6_source, Source) or BUILT_IN[16],
     }
     named = click.get_current_context().get_parameter_source("config") is not ParameterSource.DEFAULT
-    settings = inputs.settings(config) if named or config.exists() else read("admin: {socket: null}", "")
+    has_settings = named or os.access(config, os.R_OK)  # Those of a service may be closed to this user.
+    settings = inputs.settings(config) if has_settings else read("admin: {socket: null}", "")
     output.queue_log()
     return replica.run(settings, credentials.find(kubeconfig), Allowed(endpoints, sources), namespace)
 

@@ -232,9 +232,9 @@ def dyndns(
 
         # The installed settings may be for root's eyes only, so files use them only on request.
         source = click.get_current_context().get_parameter_source("config")
-        needs_no_settings = (
-            source is click.core.ParameterSource.DEFAULT if paths else fqdn and not config.exists()
-        )
+        is_default = source is click.core.ParameterSource.DEFAULT
+        is_unavailable = not os.access(config, os.R_OK) if is_default else not config.exists()
+        needs_no_settings = is_default if paths else fqdn and is_unavailable
         settings = read("", str(config)) if needs_no_settings else inputs.settings(config)
         return single.run(settings, fqdn, password_file, dry_run=dry_run, username=username, paths=paths)
     from dnsproxy.daemon import dyndns as alone

@@ -1,11 +1,19 @@
-"""Keeps the tokens in the settings from the other users of the machine.
+"""Keeps the tokens and Secrets in /etc/dnsproxy from the other users of the machine.
 
 The service has a dynamic user, which cannot read a file of mode 600. A credential would not follow a reload.
 So the service gets a group. That closes the whole folder, whose mode no editor changes.
+
+A first `init` closes the folder before anything secret is in it. Users may rely on reading the folder of an
+older installation, so `init` and `doctor` print the steps for that only if it has something to hide.
 """
 
 from __future__ import annotations
 
+import grp
+import re
+import shlex
+import stat
+import subprocess
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy import config
@@ -14,20 +22,71 @@ from dnsproxy.install import setups
 if TYPE_CHECKING:
     from pathlib import Path
 
+GROUP: Final = "dnsproxy-files"
 _PUBLIC_PATHS: Final = "", "/dns-query"  # of upstream servers; any other path may name an account
-_CLOSE: Final = "groupadd -fr dnsproxy-files && chgrp dnsproxy-files /etc/dnsproxy && chmod 750 /etc/dnsproxy"
+_CLOSE: Final = f"groupadd -fr {GROUP} && chgrp {GROUP} /etc/dnsproxy && chmod 750 /etc/dnsproxy"
+_FOR_THE_SERVICE: Final = re.compile(r"dnsproxy |systemctl .*dnsproxy").match
+_STEP: Final = f"{_CLOSE}   # the files may have a token"
 
 
-def protect(setup: setups.Setup, root: Path) -> None:
-    """Add a drop-in and a first step to a set-up whose settings have a URL that may hold a token."""
-    if setups.SETTINGS not in setup.files:
-        return
-    settings = config.read(setup.files[setups.SETTINGS], setups.SETTINGS)
+def may_have_token(settings: config.Config) -> bool:
+    """Tell whether the settings have a URL that may hold a token."""
     paths = (server.path for _, server in config.upstreams(settings))
     urls = settings.notices.hook_url, settings.dyndns.hook_url, settings.dyndns.heartbeat_url
-    # The proxy takes the place of the service for DynDNS alone, and could not read a folder that is closed.
-    is_closed = (root / f"{setups.DYNDNS_UNIT}.d/private.conf").exists()
-    if is_closed or any(urls) or any(path not in _PUBLIC_PATHS for path in paths):
+    arguments = *settings.notices.hook_command, *settings.dyndns.hook_command
+    return (
+        any(urls)
+        or any(path not in _PUBLIC_PATHS for path in paths)
+        or any("://" in argument for argument in arguments)
+    )
+
+
+def protect(setup: setups.Setup, root: Path, *, is_first: bool) -> None:
+    """Add the drop-in and the step to a set-up whose folder has to be closed."""
+    text = setup.files.get(setups.SETTINGS)
+    # A drop-in may be there without its group, as after a restore on another machine.
+    has_drop_in = any((root / _drop_in(unit)).exists() for unit in (setups.PROXY_UNIT, setups.DYNDNS_UNIT))
+    if not (is_first or has_drop_in or (text and may_have_token(config.read(text, setups.SETTINGS)))):
+        return
+    if text:
         unit = setups.DYNDNS_UNIT if setups.DYNDNS_UNIT in setup.files else setups.PROXY_UNIT
-        setup.files[f"{unit}.d/private.conf"] = setups.fill("private.conf")
-        setup.steps.insert(0, f"{_CLOSE}   # the files may have a token")
+        if not (root / _drop_in(unit)).exists():  # Otherwise it may have the user's edits.
+            setup.files[_drop_in(unit)] = setups.fill("private.conf")
+    if not _is_closed((root / setups.SETTINGS).parent):
+        # The steps for other programs come first. The service needs the group from its next start on.
+        own = (number for number, step in enumerate(setup.steps) if _FOR_THE_SERVICE(step))
+        setup.steps.insert(next(own, 0), _STEP)
+
+
+def close_now(setup: setups.Setup) -> None:
+    """Take the step of `protect` on this machine. If it fails, it stays among the steps.
+
+    The service does not start without its group, so a script that skips the printed steps needs this.
+    """
+    if _STEP in setup.steps and subprocess.run(["/bin/sh", "-c", _CLOSE], check=False).returncode == 0:
+        setup.steps.remove(_STEP)
+        setup.notes.append(f"only root and the group {GROUP} may read /etc/dnsproxy")
+
+
+def steps(unit: str) -> list[str]:
+    """Return the commands that close the folder of the installed service with this path."""
+    lines = shlex.join(setups.fill("private.conf").splitlines())
+    return [
+        _CLOSE,
+        f"mkdir -p /{unit}.d",
+        f"printf '%s\\n' {lines} >/{_drop_in(unit)}",
+        "systemctl daemon-reload",
+        f"systemctl restart {unit.rpartition('/')[2]}",
+    ]
+
+
+def _drop_in(unit: str) -> str:
+    return f"{unit}.d/private.conf"
+
+
+def _is_closed(folder: Path) -> bool:
+    try:
+        status = folder.stat()
+        return status.st_gid == grp.getgrnam(GROUP).gr_gid and not status.st_mode & stat.S_IRWXO
+    except (OSError, KeyError):
+        return False

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import stat
 from itertools import permutations
 from pathlib import Path
@@ -69,10 +70,18 @@ def test_all_uses_end_in_one_service_in_any_order(run, tmp_path, order):
     assert contents(tmp_path) == before
 
 
+@pytest.mark.parametrize(("use", "unit"), [("host", PROXY_UNIT), ("dyndns", DYNDNS_UNIT)])
+def test_a_first_init_closes_the_folder_and_a_further_one_repeats_a_missed_step(run, tmp_path, use, unit):
+    for _ in range(2):
+        assert "chmod 750 /etc/dnsproxy" in run(use).partition("systemctl enable")[0]
+        assert list(tmp_path.rglob("private.conf")) == [tmp_path / f"{unit}.d/private.conf"]
+
+
 @pytest.mark.parametrize(("path", "is_private"), [("dns-query", False), ("a1b2c3", True)])
-def test_a_token_in_the_url_of_a_server_is_kept_from_other_users(run, tmp_path, path, is_private):
-    steps = run(f"host --upstream https://9.9.9.9/{path}#dns.test").partition("\nNext")[2]
-    assert ("chmod 750 /etc/dnsproxy" in steps.splitlines()[1]) == is_private
+def test_an_older_folder_is_closed_only_for_a_token(run, tmp_path, path, is_private):
+    run(f"host --upstream https://9.9.9.9/{path}#dns.test")
+    (tmp_path / f"{PROXY_UNIT}.d/private.conf").unlink()
+    assert ("chmod 750 /etc/dnsproxy" in run("host")) == is_private
     run("dyndns --fqdn home.example.org")
     assert [file.parent.name for file in tmp_path.rglob("private.conf")] == [
         "dnsproxy.service.d"
@@ -210,7 +219,7 @@ def test_a_further_record_needs_no_restart_once_there_is_a_password(run, tmp_pat
     assert "restart" in run(USES[3]), "the steps have not been run"
     (tmp_path / PASSWORD).write_text("secret")
     steps = run("dyndns --fqdn b.example").partition("/etc:\n")[2].split("\n  ")
-    assert [step.strip() for step in steps] == [
+    assert [step.strip() for step in steps if "groupadd" not in step] == [
         "systemctl enable --now dnsproxy",
         "systemctl reload dnsproxy",
         "dnsproxy domains list",
@@ -276,6 +285,7 @@ def test_no_note_asks_to_exempt_a_server_that_init_exempts(run, monkeypatch):
 )
 def test_at_an_obstacle_nothing_changes(run, tmp_path, files, command, message):
     run("host")
+    shutil.rmtree(tmp_path / f"{PROXY_UNIT}.d")
     write(tmp_path, files)
     before = contents(tmp_path)
     assert message in run(command)

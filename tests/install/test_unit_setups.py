@@ -268,7 +268,8 @@ def test_the_step_for_a_user_takes_resolve_out(run, tmp_path, monkeypatch, befor
     file = tmp_path / "nsswitch.conf"
     file.write_text(f"# resolve\nhosts: {before}\n")
     monkeypatch.setattr(nss, "NSSWITCH", file)
-    subprocess.run(["sh", "-ec", steps(run("user 4242", lookup_helpers=nss.inspect()))[0]], check=True)
+    (step,) = (step for step in steps(run("user 4242", lookup_helpers=nss.inspect())) if "nsswitch" in step)
+    subprocess.run(["sh", "-ec", step], check=True)
     assert file.read_text() == f"# resolve\nhosts: {after}\n"
     assert members(tmp_path) == {"4242": [4242]}
 

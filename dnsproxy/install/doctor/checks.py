@@ -107,6 +107,14 @@ def _fault(problem: Problem) -> Finding:
     return failure(str(problem), "fix the errors, and run `dnsproxy check`")
 
 
+def secrets(case: Case) -> Iterator[Finding]:
+    """Check that the other users cannot read a token or a password of the service."""
+    if case.settings and case.policy and _has_service(case):
+        from dnsproxy.install.doctor import open_secrets
+
+        yield from open_secrets.problems(ROOT, case.settings, inputs.policies(case.settings))
+
+
 def daemon(case: Case) -> Iterator[Finding]:
     """Check that a daemon answers at the admin socket, and has no problems."""
     try:
@@ -762,6 +770,7 @@ def sandbox(_: Case) -> Iterator[Finding]:
 
 CHECKS: dict[str, Callable[[Case], Iterator[Finding]]] = {
     "settings": settings,
+    "secrets": secrets,
     "daemon": daemon,
     "firewall": firewall,
     "routing": routing,

@@ -1,0 +1,23 @@
+"""The commands of a user who may not read the service's folder."""
+
+from pathlib import Path
+
+import pytest
+from helpers.users import as_ordinary_user
+
+from dnsproxy.cli import client
+from dnsproxy.errors import DocumentError
+
+
+def test_the_usual_socket_needs_no_settings_but_named_settings_must_be_readable(tmp_path, monkeypatch):
+    closed = tmp_path / "closed"
+    closed.mkdir(0)
+    monkeypatch.setattr(client, "DEFAULT_CONFIG", closed / "dnsproxy.yaml")
+
+    def connect():
+        with pytest.raises(DocumentError, match="Permission denied"):
+            client.connect(None, closed / "other.yaml")
+        return client.connect(None, closed / "dnsproxy.yaml").path
+
+    assert as_ordinary_user(connect) == Path("/run/dnsproxy/admin.sock")
+    closed.rmdir()
