@@ -150,7 +150,8 @@ def test_the_service_has_two_rights_and_leaves_the_sets_alone():
     service = unit("dnsproxy.service")
     rights = ["CAP_NET_ADMIN CAP_NET_BIND_SERVICE"]
     assert service["AmbientCapabilities"] == service["CapabilityBoundingSet"] == rights
-    assert not {"ExecStopPost", "ExecStop"} & set(service)
+    assert "ExecStop" not in service
+    assert not re.search(r"nft|bin/dnsproxy", str(service["ExecStopPost"]))
     assert "AF_NETLINK" in service["RestrictAddressFamilies"][0].split()
 
 

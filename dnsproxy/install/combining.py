@@ -61,6 +61,9 @@ RELEASED_UNITS: Final = (
     "49a1919c15b3e025bbd2f100622997db1335ab0bcb79961257bb8652e1fa8308",  # 0.12.0, dnsproxy-rules.service
     "c2d70bc87d3856628fdf9b5cfd949bea8e202b38843bf578e29f86255b96099d",  # 0.13.0, dnsproxy-rules.service
     "b34d29616848c739295b9ab0da3baeed8394d9763ffd193de47498b9a63063e4",  # 0.13.0, sets.conf
+    "5521d6ccd513d8ac2340732596db817ba569015ae5a2c2b2f3dc6ca811ca4382",  # 0.13.0, dnsproxy.service
+    "d57e7351da9df09a993527b5f73e624fa486cc13cb72525eda6e6de40e00ea51",  # 0.13.0, dnsproxy-boot.service
+    "a34693988d93b93faeca4739c360fb57d97a30f20dab9a783219d1e41dacfffd",  # 0.13.0, dnsproxy-gate@.service
 )
 # The sections of a proxy's settings that belong to no single use.
 SHARED_SECTIONS: Final = "listen", "upstream", "dns", "policy", "log"

@@ -1,5 +1,9 @@
 """A router and restricted host whose daemon does not start, as `init` has set it up. The tests share it."""
 
+import json
+import re
+from functools import partial
+
 import pytest
 from system.box import Box, wait_for
 from system.systemd import DNSPROXY, ROOT, Machine
@@ -144,9 +148,22 @@ def test_with_broken_settings_only_enforced_clients_are_closed_until_the_daemon_
 
 
 def test_the_same_holds_with_a_broken_python_until_all_is_switched_off(router):
+    def advice(*command):
+        # A line that begins with `Process` only quotes the unit.
+        line = r'(?m)(?:\]: |Status: ").*To lift all restrictions, run: ([^"\n]*)'
+        return re.findall(line, router.run(*command, check=False).stdout)
+
+    router.sh("journalctl --cursor-file=/run/cursor -n1; systemctl restart dnsproxy; journalctl --sync")
+    assert not advice("journalctl", "--cursor-file=/run/cursor"), "an ordinary stop is no failure"
     router.sh("mv /opt/dnsproxy/lib /opt/dnsproxy/old")
     router.reboot()
     router.assert_closed()
+    for unit in "dnsproxy", "dnsproxy-boot":
+        wait_for(partial(advice, "systemctl", "status", "--full", unit), "the way out", 30)
+    (way_out,) = set(advice("journalctl", "--boot", "--priority=warning"))
+    router.sh(f"mv {RULES}/open-gates /root")  # Now the service counts as enforced.
+    router.sh("systemctl restart 'dnsproxy-gate@*'", code=1)
+    wait_for(partial(advice, "journalctl", "--boot", "--unit=dnsproxy-gate@*"), "the gate's advice", 30)
 
     # A kernel without the family `bridge` refuses that file, which comes before the one for machines.
     router.sh("systemctl stop dnsproxy; nft flush ruleset")
@@ -154,10 +171,32 @@ def test_the_same_holds_with_a_broken_python_until_all_is_switched_off(router):
     router.sh("systemctl restart dnsproxy-boot", code=1)
     assert router.free_clients() == ["alice", "laptop"]
 
-    router.follow("troubleshooting.md", "Switch off without Python")
+    assert "dnsproxy firewall on" in router.sh(way_out)
+    router.sh("systemctl start worker")
     assert router.free_clients() == ["root", "alice", "tv", "laptop"]
     router.sh("mv /opt/dnsproxy/old /opt/dnsproxy/lib; systemctl reset-failed; dnsproxy firewall on")
     assert router.free_clients() == ["alice", "laptop"]
+
+
+def test_the_first_init_has_closed_the_folder_and_doctor_closes_an_older_one(router):
+    def as_alice(*command):
+        return router.run("setpriv", "--reuid=alice", "--regid=alice", "--init-groups", *command, check=False)
+
+    secret = f"{POLICIES}/secret.yaml"
+    router.write(secret, "{apiVersion: v1, kind: Secret, metadata: {name: p}, stringData: {password: hush}}")
+    assert "Permission denied" in as_alice("cat", secret).stderr
+    assert "group dnsproxy-files" in as_alice(DNSPROXY, "check").stderr
+    router.sh("chgrp alice /run/dnsproxy/admin.sock")
+    assert "default/tv" in as_alice(DNSPROXY, "endpoints", "list").stdout
+
+    router.sh("chmod 755 /etc/dnsproxy; rm /etc/systemd/system/dnsproxy.service.d/private.conf")
+    assert "hush" in as_alice("cat", secret).stdout
+    rows = json.loads(router.program("dnsproxy", "doctor", "-o", "json").stdout)
+    (finding,) = (row for row in rows if row["check"] == "secrets")
+    assert finding["result"] == "fail"
+    router.sh(finding["hint"])
+    assert "Permission denied" in as_alice("cat", secret).stderr
+    router.sh(f"dnsproxy check; rm {secret}; dnsproxy reload")
 
 
 def test_the_service_cannot_write_what_root_loads(router):

@@ -66,6 +66,8 @@ _CLOSES_NOTHING, _NETWORK_WAITS = "closes-nothing", "network-waits"
 # not exist. With the second, the daemon and the network would wait for each other.
 _HOLDS_NOTHING, _DAEMON_WAITS = "holds-nothing", "daemon-waits"
 _CONDITION_FILES: Final = _CLOSES_NOTHING, _NETWORK_WAITS, _HOLDS_NOTHING, _DAEMON_WAITS
+# The units name this script when they fail. It is here because a broken Python may take the package with it.
+_SWITCH_OFF: Final = "switch-off"
 _HEADER: Final = "# Written by `dnsproxy firewall save`, and loaded by dnsproxy-boot.service.\n"
 
 log = structlog.get_logger("dnsproxy")
@@ -280,6 +282,12 @@ def save(config: Config) -> None:
     _update(_RULE_FILES, texts)
     with suppress(RightsError):  # Settings that close nothing need no root, and each start repeats this.
         _update(_CONDITION_FILES, _conditions(config, closes=bool(closed_clients())))
+        _update((_SWITCH_OFF,), {RULES / _SWITCH_OFF: _switch_off_script(config)})
+
+
+def _switch_off_script(config: Config) -> str:
+    script = Path(__file__).with_name("switch_off.sh").read_text()
+    return script.replace(" dnsproxy(-gate-", f" {config.sets.table.name}(-gate-")
 
 
 def save_users(config: Config) -> None:

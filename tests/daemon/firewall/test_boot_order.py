@@ -1,4 +1,6 @@
-"""Whether the network waits for the daemon during a boot."""
+"""Whether the network waits for the daemon during a boot, and the way out of a failed one."""
+
+from pathlib import Path
 
 import pytest
 
@@ -24,3 +26,12 @@ def test_the_units_of_0_12_0_neither_hold_queries_nor_wait_for_the_network(tmp_p
     boot.save(read(settings, str(tmp_path / "dnsproxy.yaml")))
     assert (tmp_path / "holds-nothing").exists()
     assert not (tmp_path / "daemon-waits").exists()
+
+
+@pytest.mark.parametrize("table", ["dnsproxy", "mine"])
+def test_the_saved_script_has_the_commands_of_the_manual_for_the_table_in_use(tmp_path, monkeypatch, table):
+    monkeypatch.setattr(boot, "RULES", tmp_path)
+    boot.save(read(f"sets: {{table: inet {table}}}", str(tmp_path / "dnsproxy.yaml")))
+    page = (Path(__file__).parents[3] / "docs/troubleshooting.md").read_text()
+    commands = page.partition("# Switch off without Python")[2].split("```")[1].removeprefix("sh")
+    assert commands.replace("' dnsproxy(", f"' {table}(") in (tmp_path / "switch-off").read_text()
