@@ -52,7 +52,7 @@ def protect(setup: setups.Setup, root: Path, *, is_first: bool) -> None:
         unit = setups.DYNDNS_UNIT if setups.DYNDNS_UNIT in setup.files else setups.PROXY_UNIT
         if not (root / _drop_in(unit)).exists():  # Otherwise it may have the user's edits.
             setup.files[_drop_in(unit)] = setups.fill("private.conf")
-    if not _is_closed((root / setups.SETTINGS).parent):
+    if not is_closed(root):
         # The steps for other programs come first. The service needs the group from its next start on.
         own = (number for number, step in enumerate(setup.steps) if _FOR_THE_SERVICE(step))
         setup.steps.insert(next(own, 0), _STEP)
@@ -66,6 +66,13 @@ def close_now(setup: setups.Setup) -> None:
     if _STEP in setup.steps and subprocess.run(["/bin/sh", "-c", _CLOSE], check=False).returncode == 0:
         setup.steps.remove(_STEP)
         setup.notes.append(f"only root and the group {GROUP} may read /etc/dnsproxy")
+
+
+def delete_group() -> str:
+    """Delete the group after its folder has gone. Return the line for the user."""
+    if subprocess.run(["/bin/sh", "-c", f"groupdel {GROUP}"], check=False).returncode:
+        return f"warning: the group {GROUP} could not be deleted: run `groupdel {GROUP}`"
+    return f"deleted the group {GROUP}"
 
 
 def steps(unit: str) -> list[str]:
@@ -84,9 +91,10 @@ def _drop_in(unit: str) -> str:
     return f"{unit}.d/private.conf"
 
 
-def _is_closed(folder: Path) -> bool:
+def is_closed(root: Path) -> bool:
+    """Tell whether only root and our group may read the folder of the settings."""
     try:
-        status = folder.stat()
+        status = (root / setups.SETTINGS).parent.stat()
         return status.st_gid == grp.getgrnam(GROUP).gr_gid and not status.st_mode & stat.S_IRWXO
     except (OSError, KeyError):
         return False

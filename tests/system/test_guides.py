@@ -24,7 +24,8 @@ BEFORE_THE_NETWORK = "cannot listen on an address", "cannot be reached yet", "na
 TRACES = """
     find /etc /opt /usr/local /var/lib /var/log -path /var/log/journal -prune \
         -o ! -type d -print -o -name '*dnsproxy*' -print | sort
-    find /etc -type f | sort | xargs cat | md5sum; nft list ruleset; systemctl list-units --all 'dnsproxy*'
+    find /etc -type f ! -name 'g*-' | sort | xargs cat | md5sum   # groupadd leaves backups such as group-
+    nft list ruleset; systemctl list-units --all 'dnsproxy*'
 """
 DOMAIN = """
 apiVersion: dyndns.contrib.strato.com/v1alpha1
@@ -166,7 +167,9 @@ def test_other_users_cannot_read_a_token_that_the_service_can(home):
             == 0
         )
 
-    home.sh("mkdir /root/groups; cp -a /etc/group* /etc/gshadow* /root/groups")
+    as_in_0_13_0 = "chmod 755 /etc/dnsproxy; rm /etc/systemd/system/dnsproxy.service.d/private.conf"
+    assert not can_read()
+    home.sh(as_in_0_13_0)
     with home.appended(SETTINGS, "notices: {hook_url: 'https://video.example.com/hooks/TOKEN'}\n"):
         assert can_read()
         home.follow("install.md", "Tokens and Secrets")
@@ -174,17 +177,11 @@ def test_other_users_cannot_read_a_token_that_the_service_can(home):
         home.sh("dnsproxy check && systemctl reload dnsproxy")
         home.assert_restricted("tv")
 
-        home.sh("chmod 755 /etc/dnsproxy; rm /etc/systemd/system/dnsproxy.service.d/private.conf")
+        home.sh(as_in_0_13_0)
         home.init("router")
         assert not can_read()
         home.sh("dnsproxy check && systemctl restart dnsproxy && systemctl reload dnsproxy")
         home.assert_restricted("tv")
-    home.sh("""
-        rm /etc/systemd/system/dnsproxy.service.d/private.conf
-        chmod 755 /etc/dnsproxy; chgrp root /etc/dnsproxy
-        systemctl daemon-reload; systemctl restart dnsproxy
-        mv /root/groups/* /etc
-    """)
 
 
 def test_the_start_says_that_the_kernel_refused_the_rules(home):
