@@ -171,6 +171,10 @@ def test_the_same_holds_with_a_broken_python_until_all_is_switched_off(router):
     router.sh("systemctl restart dnsproxy-boot", code=1)
     assert router.free_clients() == ["alice", "laptop"]
 
+    read_only = f"unshare --mount sh -c 'mount --bind -o ro {RULES} {RULES}; {way_out}'"
+    assert "the next boot is closed again" in router.sh(read_only)
+    assert router.connects("root", FORBIDDEN)
+    router.sh("systemctl restart dnsproxy-boot", code=1)
     assert "dnsproxy firewall on" in router.sh(way_out)
     router.sh("systemctl start worker")
     assert router.free_clients() == ["root", "alice", "tv", "laptop"]
