@@ -284,3 +284,15 @@ def test_each_way_out_lifts_a_closed_boot(router):
     router.sh("dnsproxy uninstall --yes")
     assert router.free_clients() == everybody
     assert "dnsproxy" not in router.sh("nft list tables; ls /var/lib /etc/systemd/system")
+
+
+@pytest.mark.long
+def test_an_image_that_was_set_up_without_the_printed_steps_boots(tmp_path):
+    with Box(tmp_path / "box") as box:
+        image = Machine(box)
+        box.sh(f"mount -t proc proc {ROOT}/proc; chroot {ROOT} {DNSPROXY} init dyndns; umount {ROOT}/proc")
+        image.offline("systemctl", "enable", "dnsproxy-dyndns")
+        image.offline("systemctl", "mask", "systemd-networkd-wait-online")
+        image.boot()
+        assert image.show("ActiveState", "dnsproxy-dyndns") == "active", image.journal("dnsproxy-dyndns")
+        assert image.sh("stat -c '%a %G' /etc/dnsproxy") == "750 dnsproxy-files\n"
