@@ -287,7 +287,11 @@ def save(config: Config) -> None:
 
 def _switch_off_script(config: Config) -> str:
     script = Path(__file__).with_name("switch_off.sh").read_text()
-    return script.replace(" dnsproxy(-gate-", f" {config.sets.table.name}(-gate-")
+    family, name = config.sets.table
+    # Without our firewall, `sets.table` may have the user's rules. So may its namesake of another family.
+    is_ours = config.firewall.governs or name == "dnsproxy"
+    pattern = f"({family}|bridge) {name}(-gate-.*)?" if is_ours else f"({family}|bridge) {name}-gate-.*"
+    return script.replace("dnsproxy(-gate-.*)?", pattern)
 
 
 def save_users(config: Config) -> None:

@@ -1,5 +1,6 @@
 """Whether the network waits for the daemon during a boot, and the way out of a failed one."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -28,10 +29,24 @@ def test_the_units_of_0_12_0_neither_hold_queries_nor_wait_for_the_network(tmp_p
     assert not (tmp_path / "daemon-waits").exists()
 
 
-@pytest.mark.parametrize("table", ["dnsproxy", "mine"])
-def test_the_saved_script_has_the_commands_of_the_manual_for_the_table_in_use(tmp_path, monkeypatch, table):
+@pytest.mark.parametrize(
+    ("settings", "deleted"),
+    [
+        ("{}", ["inet dnsproxy", "bridge dnsproxy", "inet dnsproxy-gate-users"]),
+        ("{sets: {table: inet mine}, firewall: {host: true}}", ["inet mine", "inet mine-gate-users"]),
+        ("{sets: {table: inet mine}}", ["inet mine-gate-users"]),
+    ],
+)
+def test_the_saved_script_has_the_commands_of_the_manual_for_our_tables(
+    tmp_path, monkeypatch, settings, deleted
+):
     monkeypatch.setattr(boot, "RULES", tmp_path)
-    boot.save(read(f"sets: {{table: inet {table}}}", str(tmp_path / "dnsproxy.yaml")))
+    boot.save(read(settings, str(tmp_path / "dnsproxy.yaml")))
+    script = (tmp_path / "switch-off").read_text()
+    (pattern,) = set(re.findall(r"grep -E '(.*?)'", script))
+    tables = ["inet dnsproxy", "bridge dnsproxy", "inet dnsproxy-gate-users"]
+    tables += ["inet mine", "ip mine", "inet mine-gate-users"]
+    assert [table for table in tables if re.search(pattern, f"table {table}")] == deleted
     page = (Path(__file__).parents[3] / "docs/troubleshooting.md").read_text()
     commands = page.partition("# Switch off without Python")[2].split("```")[1].removeprefix("sh")
-    assert commands.replace("' dnsproxy(", f"' {table}(") in (tmp_path / "switch-off").read_text()
+    assert commands.replace(" dnsproxy(-gate-.*)?$", pattern) in script
