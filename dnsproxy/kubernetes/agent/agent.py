@@ -224,12 +224,19 @@ class NodeAgent:
                 self._wake.clear()
                 self._urgent.clear()
                 if (contribution := await self.contribution()) is not None:
-                    with suppress(DnsproxyError, OSError):  # the daemon reports a refusal, and tries again
-                        await publish(contribution)
-                        # The folder of the report is in memory, so this waits for no disk.
-                        holds = self._settings.unknown == "hold" and self._may_refuse(contribution)
-                        cni_gate.report(holds=holds, passing=self._passing_namespaces() if holds else None)
+                    await self._publish_and_report(publish, contribution)
                 await first(self._urgent.wait(), asyncio.sleep(pause))
+
+    async def _publish_and_report(self, publish: Publish, contribution: Contribution) -> None:
+        try:
+            await publish(contribution)
+        except (DnsproxyError, OSError):  # The daemon reports a refusal, and tries again.
+            # A first report would open the gate. A later one keeps a newly restricted namespace from passing.
+            if not cni_gate.has_reported():
+                return
+        holds = self._settings.unknown == "hold" and self._may_refuse(contribution)
+        with suppress(DnsproxyError, OSError):  # The folder is in memory, so this waits for no disk.
+            cni_gate.report(holds=holds, passing=self._passing_namespaces() if holds else None)
 
     def _passing_namespaces(self) -> list[str] | None:
         """Return the namespaces whose pods need not wait after a boot; None until the cluster is read."""

@@ -3,7 +3,7 @@
 Network plugins write their configuration anew at each start, so an entry in their file would be gone just
 when it is needed. The runtime takes the first file of the folder, so ours is a copy with an earlier name.
 
-The plugin looks at two files. WANTED outlives a boot; without it, the plugin deletes our copy. So whoever
+The plugin looks at two files. WANTED outlives a boot; without it, the plugin retires our copy. So whoever
 has the agent's state directory can turn the gate off. OPENED is in /run, and goes with the rules.
 
 Each line of WANTED is a namespace in which no enforced policy could select a pod. Such pods do not wait,
@@ -44,7 +44,7 @@ OPENED: Final = Path("/run/dnsproxy-gate/opened")
 REPORT: Final = Path("/run/dnsproxy-report/gate")
 NODE: Final = Path("/node")  # The container has some folders of the node below this one.
 _MULTUS: Final = "00-multus.conf", "00-multus.conflist"
-_TOOLS: Final = "sh", "cat", "rm", "sleep"  # which the plugin runs
+_TOOLS: Final = "sh", "cat", "ln", "rm", "sleep"  # which the plugin runs
 # Some systems without a shell have a stand-in of that name, which runs no scripts.
 _SHELLS: Final = "sh", "ash", "bash", "busybox", "dash"
 
@@ -196,6 +196,11 @@ class Gate(NamedTuple):
             if is_network and path.name != NETWORK and not path.name.startswith("00-multus"):
                 return path
         return None
+
+
+def has_reported() -> bool:
+    """Tell whether an agent has loaded its rules in this pod."""
+    return os.path.exists(REPORT)  # noqa: PTH110 - raises nothing
 
 
 def report(*, holds: bool, passing: Iterable[str] | None = None) -> None:

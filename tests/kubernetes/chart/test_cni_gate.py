@@ -22,7 +22,15 @@ BRIDGES = {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge"}
 @pytest.fixture
 def gate(tmp_path, monkeypatch):
     """The gate of a node with a shell and the usual folders, whose agent enforces a policy."""
-    for name in "bin/dash", "bin/cat", "bin/rm", "bin/sleep", "opt/cni/bin/bridge", "opt/cni/bin/calico":
+    for name in (
+        "bin/dash",
+        "bin/cat",
+        "bin/ln",
+        "bin/rm",
+        "bin/sleep",
+        "opt/cni/bin/bridge",
+        "opt/cni/bin/calico",
+    ):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()
     (tmp_path / "bin/sh").symlink_to("dash")
