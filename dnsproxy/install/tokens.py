@@ -14,13 +14,11 @@ import re
 import shlex
 import stat
 import subprocess
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from dnsproxy import config
 from dnsproxy.install import setups
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 GROUP: Final = "dnsproxy-files"
 _PUBLIC_PATHS: Final = "", "/dns-query"  # of upstream servers; any other path may name an account
@@ -30,15 +28,11 @@ _STEP: Final = f"{_CLOSE}   # the files may have a token"
 
 
 def may_have_token(settings: config.Config) -> bool:
-    """Tell whether the settings have a URL that may hold a token."""
+    """Tell whether the settings have a URL or the argument of a hook that may hold a token."""
     paths = (server.path for _, server in config.upstreams(settings))
     urls = settings.notices.hook_url, settings.dyndns.hook_url, settings.dyndns.heartbeat_url
-    arguments = *settings.notices.hook_command, *settings.dyndns.hook_command
-    return (
-        any(urls)
-        or any(path not in _PUBLIC_PATHS for path in paths)
-        or any("://" in argument for argument in arguments)
-    )
+    arguments = *settings.notices.hook_command[1:], *settings.dyndns.hook_command[1:]
+    return any(urls) or any(path not in _PUBLIC_PATHS for path in paths) or any(arguments)
 
 
 def protect(setup: setups.Setup, root: Path, *, is_first: bool) -> None:
@@ -63,6 +57,9 @@ def close_now(setup: setups.Setup) -> None:
 
     The service does not start without its group, so a script that skips the printed steps needs this.
     """
+    folder = Path("/", setups.SETTINGS).parent
+    if folder.stat().st_gid != 0:  # The user has prepared it for a group, which would lose its access.
+        return
     if _STEP in setup.steps and subprocess.run(["/bin/sh", "-c", _CLOSE], check=False).returncode == 0:
         setup.steps.remove(_STEP)
         setup.notes.append(f"only root and the group {GROUP} may read /etc/dnsproxy")

@@ -22,6 +22,7 @@ spec: {fqdn: www.example.de, password: {file: FOLDER/password}}
         ("{}", DOMAIN, "password"),
         ("notices: {hook_url: 'https://chat.example/hush'}", "", "dnsproxy.yaml"),
         ("dyndns: {hook_command: [curl, 'https://chat.example/hush']}", "", "dnsproxy.yaml"),
+        ("notices: {hook_command: [notify, --token, hush]}", "", "dnsproxy.yaml"),
         ("notices: {hook_command: [logger]}", "# no Secret\nclients: [host]", None),
     ],
 )
