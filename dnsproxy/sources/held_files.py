@@ -9,19 +9,21 @@ alone cannot free a client. Somebody has to ask for the reload, or remove the fi
 
 Holding can free a client too, as when the file has replaced a MAC address. While the daemon runs, the writer
 may not have finished, and `status` asks for the reload. But a start is the last step of most deployments, so
-it *releases* such a file: it applies it as it is.
+it *releases* such a file: it applies it as it is. The exception is a file that was cut off within an address,
+and so only seems to have a new client: 10.0.0.5 in place of 10.0.0.55.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import re
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dnsproxy.errors import DocumentError, Problem, distinct
+from dnsproxy.rules.clients import as_text
+from dnsproxy.rules.successions import owner_of_network
 from dnsproxy.sources.files import is_enforced, mistakes_of_edit, with_former_files
 
 if TYPE_CHECKING:
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
+    from dnsproxy.rules.parsing import ParsedFile
     from dnsproxy.rules.policy import Policy
     from dnsproxy.sources.files import Loaded
 
@@ -96,6 +99,30 @@ def hold_at_start(config: Config, before: Loaded, after: Loaded, beside: Beside)
     return result
 
 
+def with_vanished_files(config: Config, before: Loaded, after: Loaded) -> Loaded:
+    """Keep the files that have gone, since a faulty new file may be one of them under another name."""
+    exceptions = {each.key for each in before.endpoints.endpoints if _is_exception(each, before, after)}
+    vanished = {
+        name: file.without(exceptions) for name, file in before.files.items() if name not in after.files
+    }
+    if not vanished:
+        return after
+    result = with_former_files(config, after, before._replace(files=vanished), vanished)
+    message = "is gone, but stays in force until the error is corrected, in case it was only renamed"
+    kept = (Problem(name, 0, 0, "", message) for name in vanished if name in result.files)
+    return result._replace(not_applied=(*after.not_applied, *kept))
+
+
+def _is_exception(endpoint: Endpoint, before: Loaded, after: Loaded) -> bool:
+    """Tell whether a former endpoint would free clients that the valid files restrict."""
+    if is_enforced(before.policy, endpoint):
+        return False
+    owners = [owner_of_network(after.endpoints, prefix) for prefix in endpoint.prefixes]
+    if endpoint.macs:  # Its machine may be in any network.
+        owners += (each for each in after.endpoints.endpoints if each.is_wide)
+    return any(is_enforced(after.policy, owner) for owner in owners if owner)
+
+
 def _release_harmful(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
     """Hold files. If that frees a client, release the files that do so, and begin again."""
     released: set[str] = set()
@@ -106,19 +133,25 @@ def _release_harmful(config: Config, before: Loaded, after: Loaded, beside: Besi
         # A device with a new address may be restricted only by a policy that another file has lost.
         completed = with_former_files(config, after, before, held, keeps_edits=True)
         harms = (_harmful_files(beside(wanted), beside(result), held) for wanted in (after, completed))
-        harmful = {file for files in harms for file in files if not _ends_within_value(file, before, after)}
+        harmful = {file for files in harms for file in files if not _ends_within_address(file, before, after)}
         if not harmful:
             return result
         released |= harmful
 
 
-def _ends_within_value(name: str, before: Loaded, after: Loaded) -> bool:
-    """Tell whether a file ends in the beginning of a former value, as 10.0.0.5 is that of 10.0.0.55."""
+def _ends_within_address(name: str, before: Loaded, after: Loaded) -> bool:
+    """Tell whether a file ends in a new client that is only the beginning of one that it has lost."""
     if name not in before.files or name not in after.files:
         return False
-    last_word = re.split(r"\s", after.files[name].text)[-1]
-    former_values = json.dumps([document.value for document in before.files[name].documents()])
-    return bool(last_word and re.search(f'"{re.escape(last_word)}[^"]', former_values))
+    last_word = re.split(r"\s", after.files[name].text)[-1].lower()
+    former, present = _clients_in(before.files[name]), _clients_in(after.files[name])
+    return last_word in present - former and any(lost.startswith(last_word) for lost in former - present)
+
+
+def _clients_in(file: ParsedFile) -> set[str]:
+    of_endpoints = (client for endpoint in file.content.endpoints for client in endpoint.written_clients)
+    short_files = (statement.clients for statement in file.content.statements if statement.clients)
+    return set(map(as_text, chain(of_endpoints, *(clients.machines for clients in short_files))))
 
 
 def _remembering(beside: Beside) -> Beside:
@@ -141,7 +174,10 @@ def _hold(
     released: set[str],
     futile: frozenset[Problem] = frozenset(),
 ) -> tuple[Loaded, set[str]]:
-    """Hold files, apart from `released` ones, until no suspicion is left. Return the result and the files."""
+    """Hold files, apart from `released` ones, until no suspicion is left. Return the result and the files.
+
+    If a released file frees a client for which another was held, begin again, with that problem as `futile`.
+    """
     held: set[str] = set()
     problems, result = list(after.not_applied), after
     known = before.files.keys() | after.files.keys()
@@ -157,7 +193,6 @@ def _hold(
             further.add(candidate)
             problems.append(problem)
         if not further:
-            # A file that was held for a client waits for nothing if a released one frees that client anyway.
             if remaining := {each.problem for each in found}.intersection(problems):
                 return _hold(config, before, after, beside, released, futile | remaining)
             return result, held

@@ -94,6 +94,32 @@ def test_a_faulty_file_may_be_a_renamed_one(site, name, text):
         assert site.restricts("10.0.0.5")
 
 
+def test_a_typo_in_a_new_file_brings_no_deleted_exception_back(site):
+    lan = document("Endpoint", "lan", addresses=["10.1.0.0/24"]) + native("lan", "a.test")
+    site.write(lan=lan, free=document("Endpoint", "free", addresses=["10.1.0.7"]))
+    site.start()
+    (site.policies / "free.yaml").unlink()
+    site.write(new="clients: [10.0.0.9")
+    assert "free.yaml" not in site.start()
+    assert site.restricts("10.1.0.7")
+
+
+def test_a_start_applies_a_replaced_address_in_a_file_without_a_final_newline(site):
+    for address in "10.0.0.5", "10.0.0.6":
+        site.write(tv=f"clients:\n- {address}\nallow:\n- example.com.au\n- example.com")
+        assert (site.start(), site.restricts(address)) == ("", True)
+
+
+def test_an_old_slip_excuses_its_renamed_file_but_no_copy(site):
+    site.write(tv="clients: [10.0.0.5]\nallow: [ads.txt]\n")
+    assert site.start() == ""
+    (site.policies / "tv.yaml").rename(site.policies / "television.yaml")
+    assert site.start() == ""
+    site.write(pc="clients: [10.0.0.6]\nallow: [ads.txt]\n")
+    assert site.start().startswith(f"{site.policies}/pc.yaml")
+    assert site.restricts("10.0.0.5")
+
+
 @pytest.mark.parametrize("copy", ["camera", "zebra"])
 def test_a_repeated_name_is_the_fault_of_the_copy(site, copy):
     policy = native("tv", "a.test")
