@@ -18,7 +18,7 @@ from pydantic import AfterValidator, AliasChoices, Field, PlainValidator, Valida
 
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules.cilium import CiliumClusterwideNetworkPolicy, CiliumNetworkPolicy
-from dnsproxy.rules.entries import is_mistyped_address, no_name, split_entry
+from dnsproxy.rules.entries import ends_like_list, is_mistyped_address, no_name, split_entry
 from dnsproxy.rules.fields import (
     LENIENT,
     MAX_RANGE,
@@ -114,7 +114,9 @@ class EndpointDocument(PolicyObject):
 
 
 def _without_stray_space(entry: object) -> object:
-    """Return an entry, unless it is `example.com: 443`, which YAML reads as a mapping."""
+    """Return an entry, unless YAML has read it as a mapping or a number: `a.com: 443`, `[a.com:80,443]`."""
+    if type(entry) is int:
+        raise ValueError(f"{entry} is no name: for a port, write NAME:{entry}, with one entry for each port")
     if isinstance(entry, dict) and len(entry) == 1:
         [(key, port)] = entry.items()
         if "." in str(key) and isinstance(port, int | str):
@@ -123,7 +125,16 @@ def _without_stray_space(entry: object) -> object:
 
 
 def _refuse_path(text: str) -> None:
-    """Raise ValueError for `lists/ads.txt`, which would get the advice for a URL with a path."""
+    """Raise ValueError for a list such as `lists/ads.txt`, which would get the advice for a URL or a port."""
+    if text.startswith("file:") and "." in text and "//" not in text:
+        raise ValueError(
+            f"{text!r} lacks a space: to use a list, write {{file: {text.removeprefix('file:')}}}"
+        )
+    if "://" in text and ends_like_list(text):
+        raise ValueError(
+            f"{text!r} is the URL of a file, but dnsproxy downloads nothing: save the list beside the "
+            "policy, and write {file: NAME}. If you mean the server, write only its name"
+        )
     folder, slash, _ = text.partition("/")
     is_folder = folder in ("", ".", "..") or folder.replace("-", "_").isidentifier()
     if slash and is_folder and "." in text.rpartition("/")[2] and "//" not in text:

@@ -66,8 +66,10 @@ def suspicions(before: Loaded, after: Loaded) -> list[Suspicion]:
         # is gone, somebody has removed it on purpose.
         causes = policy_files if owner.key == endpoint.key else [endpoint.file]
         if file := next(filter(os.path.exists, causes), None):
+            lost = [each for each in endpoint.written_clients if each not in after.endpoints.claims]
+            where = f" at {as_text(lost[0])}" if lost and owner.key != endpoint.key else ""
             message = (
-                f"no longer restricts {endpoint.key}, which would allow all its traffic; keeping the "
+                f"no longer restricts {endpoint.key}{where}, which would allow all its traffic; keeping the "
                 f"previous policy in case the file is incomplete. {_ADVICE}"
             )
             files = [file, *_files_about(endpoint, owner, before, homes)]

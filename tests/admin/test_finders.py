@@ -453,5 +453,5 @@ def test_an_address_that_stays_in_a_merged_range_comes_with_the_command_that_rem
 
 
 def test_a_state_that_is_not_saved_names_dyndns_only_with_a_record():
-    world = healthy(keeper=SimpleNamespace(status=lambda: {"problem": "the disk is full"}))
+    world = healthy(keeper=SimpleNamespace(status=lambda: {"problem": "the disk is full"}, lost=False))
     assert only_finding(world).message == "the state is not saved: the disk is full"

@@ -195,7 +195,9 @@ def test_only_the_held_file_waits(home):
     (home.policies / "new.yaml").write_text(device("new", NEW))
     wait_for(lambda: not home.resolves(NEW), "the edit of the other file")
     assert not home.resolves(CAMERA)
-    assert "camera.yaml: no longer restricts" in " ".join(home.run("status").stdout.split())
+    status = " ".join(home.run("status").stdout.split())
+    assert "camera.yaml: no longer restricts" in status
+    assert ("an edit waits" in status, "correct the file" in status) == (True, False)
     assert (home.run("reload").returncode, home.resolves(CAMERA), home.resolves(NEW)) == (0, True, False)
 
 
@@ -232,9 +234,10 @@ def test_the_lasting_added_endpoints_outlive_the_state(home, damage):
         file.unlink()
     if damage == "overwritten":
         (home.folder / "state/state.db").write_bytes(b"damaged" * 1000)
-    for _ in range(2):
+    for is_first in True, False:
         home.start()
         assert (home.resolves(NEW), home.resolves("127.0.0.10")) == (False, True)
+        assert ("could not be used" in home.run("status").stdout) == (is_first and damage == "overwritten")
         home.stop()
 
 

@@ -203,7 +203,7 @@ def test_an_address_stands_where_a_name_can(text, address, ports):
         ("allow: [{name: a, set: [b, 'c d']}]", "spec.allow[0].set[1]: invalid set name 'c d'"),
         ("allow: [{name: a, set: 'c d'}]", "spec.allow[0].set: invalid set name 'c d'"),
         ("allow: [/example.com/]", "spec.allow[0]: an entry cannot begin with a slash"),
-        ("allow: [5]", "spec.allow[0]: expected a mapping, found a number"),
+        ("allow: [5]", "spec.allow[0]: 5 is no name: for a port, write NAME:5"),
         ("allow: x", "spec.allow: expected a list, found text"),
         ("resolve: ['x:443']", "spec.resolve[0]: 'x:443' has a port, but `resolve` does not open ports"),
         ("resolve: [{name: x, ports: [1]}]", "spec.resolve[0].ports: unknown key 'ports'"),

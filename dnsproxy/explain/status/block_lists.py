@@ -28,4 +28,6 @@ def findings(daemon: Daemon) -> Iterator[Finding]:
             "prevent DNS rebinding. If that zone is a block list for mail, no sender is ever listed"
         )
         fix = f"if it is one, add {zone} to `dns.unfiltered` in the settings, and run `dnsproxy reload`"
+        if daemon.plan.policy.restricts(place.view.endpoint):
+            fix += f'. For this endpoint alone, list "**.{zone}" under `resolve` instead'
         yield Finding("answer-removed", "warning", zone, message, fix)

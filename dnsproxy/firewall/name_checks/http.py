@@ -25,6 +25,7 @@ _CHUNK_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(;[!#-~]*)?\r\n")
 _HOST: Final = re.compile(rb"([\w.-]+)(:\d*)?")
 _URL: Final = re.compile(rb"http://([^/?]*)([/?].*)?", re.IGNORECASE)
 _NOT_ASCII: Final = re.compile(rb"[\x80-\xff]")
+_LABEL_WITH_UMLAUT: Final = re.compile(rb"(?<![^.])[\w-]*[\xc0-\xff][\w\xc0-\xff-]*")
 _LINE_END: Final = b"\r\n"
 _SWITCHING: Final = b"HTTP/1.1 101"
 # A client's first frame (RFC 6455 section 5.2): text, binary, close, ping or pong, and then the bit "masked".
@@ -200,7 +201,13 @@ def _hosts(request: h11.Request, headers: dict[bytes, bytes]) -> tuple[bytes, ..
     return tuple(dict.fromkeys(map(_name_of, authorities)))
 
 
+def _to_punycode(label: re.Match[bytes]) -> bytes:
+    return b"xn--" + label[0].decode("latin-1").lower().encode("punycode")
+
+
 def _name_of(authority: bytes) -> bytes:
+    # Python's urllib sends an umlaut in the name as Latin-1. Such a label can only mean an `xn--` label.
+    authority = _LABEL_WITH_UMLAUT.sub(_to_punycode, authority)
     try:
         if host := _HOST.fullmatch(authority):
             return names.from_text(host[1].decode())

@@ -43,13 +43,25 @@ def shown(reader, stream, cuts=()):
         ("http://two.test/?à", "one.test", ["one.test", "two.test"]),
         ("http://twö.test/", "one.test", [None]),
         ("ä/", "one.test", [None]),
-        ("/", "öne.test", [None]),
     ],
 )
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
-def test_only_the_path_and_the_query_may_have_an_umlaut(target, host, expected, encoding):
+def test_the_path_and_the_query_may_have_an_umlaut(target, host, expected, encoding):
     request = f"GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode(encoding)
     assert shown(HttpReader(), request) == expected
+
+
+@pytest.mark.parametrize(
+    ("host", "expected"),
+    [
+        ("Bücher.test:8080".encode("latin-1"), "xn--bcher-kva.test"),
+        ("www.öne.test".encode("latin-1"), "www.xn--ne-eka.test"),
+        ("\N{FULLWIDTH LATIN SMALL LETTER O}ne.test".encode(), None),
+        ("o\N{SOFT HYPHEN}ne.test".encode("latin-1"), None),
+    ],
+)
+def test_a_host_with_an_umlaut_is_its_international_name_and_never_a_plain_one(host, expected):
+    assert shown(HttpReader(), b"GET / HTTP/1.1\r\nHost: %s\r\n\r\n" % host) == [expected]
 
 
 @st.composite

@@ -185,7 +185,7 @@ class World(Core):
             refused=refused,
             arrivals=Arrivals(),
             rules=self.rulebook,
-            keeper=SimpleNamespace(status=lambda: {"age": 2.5, "batches": 3, "problem": None}),
+            keeper=SimpleNamespace(status=lambda: {"age": 2.5, "batches": 3, "problem": None}, lost=False),
             domains=domains,
             served=["127.0.0.1:53"],
             reloader=self.files,
