@@ -38,6 +38,14 @@ _NO_LONGER_IN_SETS: Final = (
 )
 # The kernel takes a connection for new if it is older than the rules, or than a `conntrack -F`.
 _IS_UNKNOWN: Final = "ct state new tcp flags & (syn | ack) == ack"
+_UNKNOWN_CONNECTIONS: Final = (
+    # This host is the server if its port is below those that clients usually get. Some hosts give
+    # their clients all ports from 1024 on, so the peer's port must not be a well-known one either.
+    f"{_IS_UNKNOWN} tcp sport < 32768 tcp dport >= 1024 accept",
+    # Any other one may be that of a removed name, so only a set may admit it. It gets no reset while the sets
+    # may still await their refill.
+    f"{_IS_UNKNOWN} meta l4proto @just_loaded drop",
+)
 # Without the reset, a program of this host would notice the refusal only after a second.
 REFUSAL: Final = *_NO_LONGER_IN_SETS, REPORT, "meta l4proto tcp reject with tcp reset", "reject"
 _IS_QUERY: Final = "meta l4proto { tcp, udp } th dport 53"
@@ -151,18 +159,12 @@ def end_of_output(family: str) -> list[str]:
     They belong behind the rules with the sets, so that an unknown connection gets its label there first.
     """
     dhcp = ", ".join(f"{source} . {target}" for source, target in upkeep.DHCP_PORTS)
-    admitted = [
-        # This host is the server if its port is below those that clients usually get. Some hosts give
-        # their clients all ports from 1024 on, so the peer's port must not be a well-known one either.
-        f"{_IS_UNKNOWN} tcp sport < 32768 tcp dport >= 1024",
-        f"{_IS_UNKNOWN} meta l4proto @just_loaded",  # At other times, it may be that of a removed name.
-        f"udp sport . udp dport {{ {dhcp} }}",
-    ]
+    admitted = [f"udp sport . udp dport {{ {dhcp} }}"]
     if family != "ip":
         admitted += [f"icmpv6 type {{ {', '.join(each)} }}" for each in (upkeep.DISCOVERY, upkeep.LISTENERS)]
     if family != "ip6":
         admitted.append(str(upkeep.IGMP))
-    return [*OPEN_CONNECTIONS, *(f"{match} accept" for match in admitted), *REFUSAL]
+    return [*OPEN_CONNECTIONS, *_UNKNOWN_CONNECTIONS, *(f"{match} accept" for match in admitted), *REFUSAL]
 
 
 def without_labels(rules: str) -> str:

@@ -200,19 +200,31 @@ def test_a_connection_from_a_low_port_ends_though_the_kernel_forgets_it(rules):
 
 
 @each_ruleset_of_host
-def test_a_login_and_a_connection_from_before_the_load_go_on_though_the_kernel_forgets_them(rules):
+def test_a_login_goes_on_though_the_kernel_forgets_it(rules):
     with restricted(rules) as host, host.machine.call(lambda: socket.create_server(("", 22022))) as sshd:
         behind_nat = MOVED, 1024
         login = host.site.world.call(lambda: socket.create_connection(("192.0.2.1", 22022), 9, behind_nat))
         with login, sshd.accept()[0] as served:
-            with host.connection("denied", DENIED) as older:
-                host.allow_only("kept.example.com")
-                host.forget_connections()
-                host.load()
-                assert carries_data(*older)
             host.skip_time_after_load()
             host.forget_connections()
             assert carries_data(served, login)
+
+
+@each_ruleset_of_host
+def test_after_a_load_a_forgotten_connection_goes_on_only_if_its_name_is_allowed(rules):
+    with (
+        restricted(rules) as host,
+        host.connection("kept", KEPT) as (near, far),
+        host.connection("denied", DENIED) as revoked,
+    ):
+        host.allow_only("kept.example.com")
+        host.site.stop()
+        host.forget_connections()
+        host.load()
+        near.sendall(b"late")  # The sets are still empty.
+        assert not carries_data(*revoked)
+        host.site.start()
+        assert far.recv(4) == b"late"
 
 
 @each_ruleset
