@@ -3,7 +3,7 @@
 from unittest.mock import AsyncMock
 
 import pytest
-from helpers.commands.admin_world import CI, POLICY, World
+from helpers.commands.admin_world import CI, POLICY, WEB, World
 
 from dnsproxy.admin.why import why
 from dnsproxy.explain.own_rules import questions
@@ -66,3 +66,25 @@ async def test_our_element_is_not_called_the_users_even_on_a_closed_port(answer)
     recipe, rules = RECIPE.replace("set:", "ports: [22], set:"), Answer(passes=True, sets=[MINE])
     found = await answer("video.example.com", rules, recipe=recipe, reads_our_sets=True)
     assert "your own element" not in found
+
+
+HOST_WITH_SETS = """---
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: host}
+spec:
+  endpointSelector: {matchLabels: {"reserved:host": ""}}
+  set: "4#inet#t#mine"
+  allow: [api.example.com]
+"""
+
+
+@pytest.mark.parametrize("more", ["", HOST_WITH_SETS], ids=["free host", "restricted host"])
+async def test_rules_that_cannot_be_judged_are_not_said_to_block_nothing(monkeypatch, more):
+    world = World(POLICY.rpartition("---")[0] + more)
+    world.unreachable = "Connection refused"
+    monkeypatch.setattr(questions, "about_connection", AsyncMock(return_value=Answer(doubt="it translates")))
+    async with world.writing():
+        found = await why(world.state, f"{ADDRESS}:7", WEB)
+    assert "cannot tell whether your firewall rules do" in found.answer
+    assert world.tried == []  # A connection of this host meets other rules than the client's.

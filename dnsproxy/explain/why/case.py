@@ -832,7 +832,7 @@ class Case:
             return replace(facts, free="")
         # The rules do not see the connection, or we cannot tell what they do with it.
         if not answer.passes:
-            return facts
+            return replace(facts, rules_are_unknown=bool(answer.doubt))
         port = port or answer.port or judge.HTTPS
         facts = replace(facts, barred="")  # A denial only keeps an address out of the sets.
         if is_meant_to_pass or facts.free:
@@ -924,6 +924,8 @@ class Case:
         has_name_of_host = self._endpoint is host and bool(self._name)
         if not has_name_of_host and own_sets.is_audited_with_sets(plan.policy, host):
             return ""  # `learn` would take our connection for one that the host needs.
+        if facts.rules_are_unknown and self._endpoint is not host:
+            return ""  # Our connection meets other chains than the client's, and may take another route.
         is_accepted_client = facts.accepted_on is not None and self._endpoint is not host
         if is_accepted_client and own_sets.expects_restriction(plan.policy, host):
             return ""  # The user's rules for this host may refuse what they accept from the client.

@@ -211,6 +211,7 @@ class MissingRule(Explanation):
 
 DOCKER_HOST: Final = "host.docker.internal"
 RESOLVER: Final = "dnsproxy doctor --netns CLIENT   # which DNS server does it ask?"
+_READ_RULES: Final = "nft list ruleset   # does one of your rules refuse it?"
 LEASE_ENDED: Final = "idle", "unobserved", "off"
 AFTER: Final[dict[Reason, str]] = {
     "idle": "after its lease expired",
@@ -749,6 +750,9 @@ def _server_down(facts: Facts) -> Explanation | None:
     if facts.named_sets_only and not (facts.decided or facts.accepted_on):
         answer = f"{_in_named_sets(facts)}, but your firewall rules or the server refuse it: {facts.down}"
         return Explanation(answer, "nft list ruleset   # do your rules accept this port for these sets?")
+    if facts.rules_are_unknown:
+        answer = f"{_may_reach(facts)}, but your firewall rules or the server refuse it: {facts.down}"
+        return Explanation(answer, _READ_RULES)
     cause = "the server accepts no connection"
     if facts.home is homes.Home.CLUSTER:
         cause = f"a policy of the network plugin drops it, or {cause}"
@@ -768,6 +772,12 @@ def _just_misses_sets(facts: Facts) -> Explanation | None:
 def _unrestricted(facts: Facts) -> Explanation | None:
     if not facts.free:
         return None
+    if facts.rules_are_unknown:
+        answer = (
+            f"dnsproxy does not block {facts.target} for {facts.client}, "
+            "but cannot tell whether your firewall rules do"
+        )
+        return Explanation(answer, _READ_RULES, fine=True)
     answer = f"nothing here blocks {facts.target} for {facts.client}: {facts.free}"
     return Explanation(answer, _advice_outside_dnsproxy(facts), fine=True)
 

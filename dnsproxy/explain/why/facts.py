@@ -127,6 +127,7 @@ class FirewallFacts:
     named_sets_only: bool = False  # these rules use the sets that policies name, and not the sets `ep.*`
     sets_have_ports: bool = False  # those sets have twins for the entries with ports
     accepted_on: Port | None = None  # the port on which these rules certainly let the connection pass
+    rules_are_unknown: bool = False  # we cannot tell what these rules do with the connection
     own_element: str = ""  # the set into which the user has put the address
     unloaded: str = ""  # why the rules of the endpoint cannot be loaded
     failing: str = ""  # why a set does not take the addresses of the name

@@ -434,3 +434,8 @@ def test_a_missed_set_hides_no_trouble_of_a_restricted_client(cause):
     assert (
         answer in explain(Facts(client="default/ci", **given, near_set=("**.example.com would", ""))).answer
     )
+
+
+def test_the_server_is_not_blamed_alone_if_the_rules_cannot_be_judged():
+    facts = Facts(client="default/host", **OPEN, down="Connection refused", rules_are_unknown=True)
+    assert "your firewall rules or the server refuse it" in explain(facts).answer
