@@ -83,6 +83,7 @@ from dnsproxy.explain.why.surroundings import CONNECTION, QUERIES, Obstacle
 from dnsproxy.explain.why.variants import service_lines, variant_lines, wanted_refusals
 from dnsproxy.linux import avahi, interfaces
 from dnsproxy.namemanager.elements import VERSIONS, Element, name_in
+from dnsproxy.namemanager.plan import addresses_per_answer
 from dnsproxy.observe.checks import CHECKS
 from dnsproxy.proxy.exchange import NO_TRANSFER
 from dnsproxy.proxy.own_lookups.warmup import address_of
@@ -664,6 +665,7 @@ class Case:
             failing=set_error.problem if set_error else "",
             failing_advice=set_error.advice if set_error else "",
             written=not self._found.address or any(self._elements(self._found.address)),
+            fitting_addresses=self._fitting_addresses(),
             obstacle=next((obstacle for obstacle in path.obstacles if obstacle.certain), None),
             blocked_upstream=await self._blocked_upstream(),
         )
@@ -893,6 +895,14 @@ class Case:
             return False
         link = interfaces.towards(self._found.sources[0])
         return bool(link) and link in map(interfaces.towards, judge.ANY_PUBLIC.values())
+
+    def _fitting_addresses(self) -> int:
+        """Return how many addresses of the name can open, if the limit has left out this one. Otherwise 0."""
+        address, answered = self._found.address, self._found.reply.addresses if self._found.reply else ()
+        if address not in answered or self._place.holds(self._name, address):
+            return 0
+        fitting = addresses_per_answer(self._place.slots(self._grants, version_of(address)))
+        return fitting if fitting < len(answered) else 0
 
     def _set_error(self) -> SetError | None:
         """Return why a set does not take the addresses of the name."""

@@ -32,6 +32,7 @@ from dnsproxy.explain.why.facts import TCP, Facts, decision_facts, freedom, poli
 from dnsproxy.explain.why.judge import rule_place
 from dnsproxy.firewall.name_checks.reader import NO_NAME, NOT_HTTP, NOT_TLS
 from dnsproxy.namemanager.elements import port_text, ports_text
+from dnsproxy.namemanager.plan import ANSWER_ELEMENTS
 from dnsproxy.proxy.budget import USED_UP
 from dnsproxy.rules import containers, icmp, own_sets
 from dnsproxy.rules.clients import as_text
@@ -706,6 +707,17 @@ def _no_name(facts: Facts) -> Explanation | None:
     return missing_rule(answer, facts)
 
 
+def _too_many_elements(facts: Facts) -> Explanation | None:
+    if facts.decided or facts.written or not facts.fitting_addresses:
+        return None
+    where = "" if facts.by_address else f" at {facts.address}"
+    answer = (
+        f"{facts.target} {_closed_phrase(facts)}{where}: one answer opens at most {ANSWER_ELEMENTS:,} set "
+        f"elements, which is enough for {facts.fitting_addresses} of its addresses"
+    )
+    return Explanation(answer, "# allow fewer ports for this name: each takes an element for each address")
+
+
 def _not_written(facts: Facts) -> Explanation | None:
     if facts.decided or facts.written:
         return None
@@ -879,6 +891,7 @@ CAUSES: Final[tuple[Callable[[Facts], Explanation | None], ...]] = (
     _no_server_name,
     _quic,
     _wrong_port,
+    _too_many_elements,
     _old_address,
     _other_resolver,
     _name_leads_elsewhere,

@@ -133,6 +133,7 @@ class FirewallFacts:
     failing: str = ""  # why a set does not take the addresses of the name
     failing_advice: str = ""
     written: bool = True  # the kernel has confirmed the address
+    fitting_addresses: int = 0  # how many addresses of the answer can open, if that is not all of them
     obstacle: Obstacle | None = None  # what stops the packets outside of our firewall
     blocked_upstream: Finding | None = None  # what stops our own queries
     down: str = ""  # why the server takes no connection from this host

@@ -159,6 +159,10 @@ CASES = {
         {**OPEN, "tried": True, "asked": False},
         "default/ci got 192.0.2.1 elsewhere: it did not ask dnsproxy for api.example.com",
     ),
+    "_too_many_elements": (
+        {**OPEN, "written": False, "fitting_addresses": 8},
+        "api.example.com is closed to default/ci at 192.0.2.1: one answer opens at most 4,096 set elements",
+    ),
     "_not_written": (
         {**OPEN, "written": False, "by_address": True},
         "192.0.2.1 (api.example.com) is closed to default/ci: 192.0.2.1 is not in the kernel's set yet",
