@@ -89,6 +89,19 @@ def test_why_knows_the_ports_and_guesses_none(host):
     assert "accept it on port 22/tcp" in host.dnsproxy("why", "one.example.com:22")[1]
 
 
+def test_why_judges_a_ping(host):
+    assert host.edit("allow: [{name: one.example.com, ports: [ping]}]") == ""
+    code, said = host.dnsproxy("why", "one.example.com:ping")
+    assert (code, "your firewall rules accept it for ping" in said) == (0, True), said
+    assert f"{ONE} . ping in allowed4_ports" in said
+    assert "accept it for ping6" in host.dnsproxy("why", f"[{ONE6}]:ping")[1]
+
+    host.load("\n".join(line for line in host.rules.splitlines() if "th sport @" not in line))
+    host.await_refill()
+    code, said = host.dnsproxy("why", "one.example.com:ping")
+    assert (code, "refuses it for ping" in said) == (1, True), said
+
+
 def test_status_fails_if_the_setting_and_the_rules_disagree(host):
     assert host.dnsproxy("status")[0] == 0
     assert "ignored" not in host.dnsproxy("check")[1]

@@ -15,6 +15,7 @@ from dnsproxy.explain.why.refusals import SHOWN, plain
 from dnsproxy.linux.hosts_file import MOST_NAMES
 from dnsproxy.namemanager.elements import Element, key_text, name_in
 from dnsproxy.proxy.own_lookups.renewer import is_renewed
+from dnsproxy.rules import icmp
 from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses
 
@@ -130,7 +131,10 @@ def after_lease(state: Daemon, place: Place, view: View, name: bytes, address: b
 
 def element(found: Element) -> Evidence:
     """Describe an element of a set."""
-    return Evidence("element", f"{key_text(found.key)} in {found.spec.name}, for {found.name}")
+    text = key_text(found.key)
+    for protocol, kind in icmp.PINGS:  # nft shows a ping as `1 . 2048`, which nobody would recognise.
+        text = text.replace(f" . {protocol} . {kind << 8}", " . ping")
+    return Evidence("element", f"{text} in {found.spec.name}, for {found.name}")
 
 
 def outages(state: Daemon, servers: Sequence[Server]) -> Iterator[Evidence]:
