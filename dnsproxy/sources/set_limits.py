@@ -11,11 +11,13 @@ Release 0.13.0 accepted these, so they never keep a policy from loading at a sta
 
 from __future__ import annotations
 
+from difflib import get_close_matches
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import Problem
-from dnsproxy.firewall.rule_lines import how_to_fill_twins
+from dnsproxy.firewall.rule_lines import UserSet, how_to_fill_twins
+from dnsproxy.namemanager.elements import TWIN_SUFFIX
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.listed import parts
 from dnsproxy.rules.own_sets import admitting_sets
@@ -92,7 +94,8 @@ def _ignored_ports(config: Config, policy: Policy, endpoint: Endpoint) -> Iterat
     for grant in _grants(policy, endpoint):
         sets = [name for name in lacking if name in grant.sets]
         if grant.ports and sets:
-            yield _at(grant.rule, _about_ignored_ports(endpoint, sets))
+            unnamed = [name for name in config.sets.with_ports if name not in admitting]
+            yield _at(grant.rule, _about_wrong_name(sets, unnamed) or _about_ignored_ports(endpoint, sets))
 
 
 def _open_denials(config: Config, policy: Policy, endpoint: Endpoint) -> Iterator[tuple[Rule, Grant]]:
@@ -124,6 +127,22 @@ def _about_denied_ports(opener: Grant) -> str:
         f"a set cannot hold all ports but these, so {opener.rule.text} in {opener.rule.place} would open "
         f"them: {remedy}, deny the whole network, or move this denial into your firewall rules"
     )
+
+
+def _about_wrong_name(sets: list[str], with_twins: list[str]) -> str:
+    """Return a note if one of the sets looks like a misspelling of a set with a twin, or like that twin."""
+    for written in map(UserSet.of, sets):
+        of_table = {
+            each.name: each
+            for each in map(UserSet.of, with_twins)
+            if (each.version, each.table) == (written.version, written.table)
+        }
+        for meant in get_close_matches(written.name.removesuffix(TWIN_SUFFIX), of_table, n=1, cutoff=0.8):
+            return (
+                f"{written} gets no ports, and may be a mistake: name {of_table[meant]} instead. "
+                'If you do mean another set, follow "Enforce ports" in docs/sets.md'
+            )
+    return ""
 
 
 def _about_ignored_ports(endpoint: Endpoint, sets: list[str]) -> str:

@@ -217,3 +217,12 @@ def test_status_fails_for_a_denied_port_if_rules_use_the_endpoints_own_sets():
         assert (code, "not enforced here" in said) == (0, True)
         code, said = host.dnsproxy("status")
         assert (code, "cannot hold all ports but these" in said) == (1, True)
+
+
+@pytest.mark.parametrize("wrong", ["alowed4", "allowed4_ports"])
+def test_a_wrong_name_of_a_set_gets_the_advice_to_correct_it(host, wrong):
+    host.sets = [text.replace("allowed4", wrong) for text in SETS]
+    error = host.edit(WITH_PORT)
+    assert ("allowed4" in error.replace(wrong, ""), "delete it" in error) == (True, False), error
+    said = host.dnsproxy("check")[1]
+    assert (f"name {SETS[0]} instead" in said, "with_ports" in said) == (True, False), said
