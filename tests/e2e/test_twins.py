@@ -111,6 +111,11 @@ def test_status_fails_if_the_setting_and_the_rules_disagree(host):
     assert code == 1
     assert "no firewall rule uses inet allowlist allowed6_ports" in said
 
+    # The rule for `ping` still reads this twin.
+    host.load("\n".join(line for line in host.rules.splitlines() if "dport @allowed4_ports" not in line))
+    code, said = host.dnsproxy("status")
+    assert (code, "no firewall rule uses inet allowlist allowed4_ports for TCP or UDP" in said) == (1, True)
+
     host.load()
     restart(host, with_ports=[])
     host.await_refill()
