@@ -438,7 +438,7 @@ class EgressPolicy(PolicyObject):
             if entry.follow and not entry.sets:
                 raise FaultError(_NO_SET_TO_FOLLOW, "spec", "allow", place, "follow")
             if self.spec.mode == "sets" and not entry.sets:
-                message = "this entry fills no set: add the key `set` to the entry or to `spec`"
+                message = "this entry fills no set: add the key `set` to the entry, or beside `allow`"
                 raise FaultError(message, "spec", "allow", place)
         return self
 

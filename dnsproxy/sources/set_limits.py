@@ -41,7 +41,8 @@ _MAY_BE_OPEN: Final = (
 )
 _UNCHECKED: Final = (
     "only the firewall of dnsproxy checks server names, so your sets would open every site on these "
-    "addresses: if you accept that, write /TCP in place of /TLS or /HTTP, and remove dnsproxy/check-names"
+    "addresses: if you accept that, write /TCP in place of /TLS or /HTTP. If the check comes from the "
+    "annotation dnsproxy/check-names, remove that"
 )
 
 

@@ -82,6 +82,7 @@ def test_why_knows_the_ports_and_guesses_none(host):
         assert "two.example.com:" not in host.dnsproxy("why", *options, "two.example.com")[1]
     assert "its rule opens 443/tcp, 443/udp only" in host.dnsproxy("why", "one.example.com:ping")[1]
 
+    assert "leave out /TCP" in host.dnsproxy("allow", "one.example.com:22/TCP", "--for", "1m")[1]
     for way in ("--for", "1h"), ("--save",):
         code, said = host.dnsproxy("allow", "one.example.com:22", "-e", "host", *way)
         assert code == 0

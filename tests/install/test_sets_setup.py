@@ -338,6 +338,18 @@ def test_init_docker_stops_beside_the_recipe_for_a_bridge_of_docker(run, tmp_pat
     assert "Next" in run("docker", addresses=addresses)
 
 
+def test_a_finished_installation_gets_no_steps_for_later(run, tmp_path):
+    assert "learn host" in run("sets")
+    assert "learn host" in run("sets")
+    (tmp_path / POLICIES / "audit.yaml").write_text(
+        f"clients: [host]\nset: {json.dumps(sorted(sets_setup.SETS))}\nallow: [a.example]\n"
+    )
+    said = run("sets")
+    assert ("learn host" in said, sets_setup.LOAD_RULES in said) == (False, True)
+    write(tmp_path, f"{UNITS}/sysinit.target.wants/dnsproxy-rules.service", "")
+    assert "Later" not in run("sets")
+
+
 def test_the_file_of_rules_has_the_lines_that_an_own_table_gets():
     template = " ".join(setups.fill("dnsproxy-rules.nft", mark=53).split())
     (sets,) = rule_lines.by_table(sets_setup.SETS).values()
@@ -471,7 +483,7 @@ def test_an_own_table_is_told_only_what_it_lacks(run, kernel):
     ("command", "table", "rules", "step"),
     [
         ("sets", "allowlist", "type filter hook output priority 0", "nft delete table inet allowlist"),
-        (WITH_OWN_SETS, "filter", "ip daddr @allowed4 accept", "what restricts this machine to @allowed4"),
+        (WITH_OWN_SETS, "filter", "ip daddr @allowed4 accept", "remove what uses @allowed4"),
         (WITH_OWN_SETS, "filter", "th dport 53 redirect", "remove what redirects port 53"),
     ],
 )

@@ -555,8 +555,9 @@ def _only_looked_up(facts: Facts) -> Explanation | None:
 def _barred(facts: Facts) -> Explanation | None:
     if not facts.barred:
         return None
+    port = f" {on_port(facts.port)}" if facts.port else ""  # The denial may be for this port alone.
     return Explanation(
-        f"{facts.address or facts.name} is denied to {facts.client}, whichever name leads there",
+        f"{facts.address or facts.name} is denied to {facts.client}{port}, whichever name leads there",
         f"# change {facts.barred}",
     )
 
@@ -855,6 +856,8 @@ def _server_test(facts: Facts) -> str:
         host = f"-- {host}"
     if facts.port in icmp.PINGS:
         return f"ping -c 1 {host}   # on the client: does it answer?"
+    if facts.port and facts.port[0] == PROTOCOLS["UDP"]:
+        return f"nc -vzu {host} {facts.port[1]}   # on the client: does the server refuse it?"
     guess = "" if facts.service else f" Port {USUAL_PORT} is a guess."
     port = facts.service or USUAL_PORT
     return f"nc -vz {host} {port}   # on the client: does the server itself answer?{guess}"

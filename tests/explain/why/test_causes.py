@@ -391,6 +391,7 @@ def test_a_client_is_found_by_name_and_by_address():
     ("facts", "command"),
     [
         ({}, "nc -vz -- -x.test 443"),
+        ({"port": (17, 7), "opens": None}, "nc -vzu -- -x.test 7"),
         ({"port": (1, 8), "opens": None}, "ping -c 1 -- -x.test"),
         ({"reply": Reply()}, "dig -q -x.test ANY"),
         ({"reply": Reply("SERVFAIL"), "servers": ("192.0.2.53:53",)}, "dig @192.0.2.53 -q -x.test"),
@@ -443,3 +444,8 @@ def test_a_missed_set_hides_no_trouble_of_a_restricted_client(cause):
 def test_the_server_is_not_blamed_alone_if_the_rules_cannot_be_judged():
     facts = Facts(client="default/host", **OPEN, down="Connection refused", rules_are_unknown=True)
     assert "your firewall rules or the server refuse it" in explain(facts).answer
+
+
+def test_a_denial_names_the_port_of_the_question():
+    found = explain(Facts(client="default/ci", **OPEN, port=(6, 8005), barred="deny[0]"))
+    assert found.answer == "192.0.2.1 is denied to default/ci on port 8005/tcp, whichever name leads there"
