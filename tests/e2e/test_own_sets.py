@@ -252,6 +252,9 @@ def test_route_names_through_a_vpn(site, guide):
 
     site.router.run("ip", "link", "delete", "wg0")
     assert [reaches(site.client, address) for address in routed + others] == [False] * 3 + [True] * 2
+    why = said(site, "why", "video.example.com:7", "-e", "10.1.0.5")
+    # The policy of the older recipe has no `mode: sets`, so its answer speaks of the sets.
+    assert ("cannot tell whether your firewall rules do" if guide == GUIDE else "rules decide") in why
 
 
 def test_the_vpn_recipe_denies_the_names_by_which_devices_switch_to_encrypted_dns(site):
