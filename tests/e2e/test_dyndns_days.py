@@ -203,7 +203,7 @@ def fill(path):
 
 
 @pytest.mark.kernel
-async def test_on_a_full_disk_nothing_is_sent(tmp_path, ca):
+async def test_on_a_full_disk_a_new_address_is_sent_once(tmp_path, ca):
     (tmp_path / "state").mkdir()
     small = (
         "unshare",
@@ -220,13 +220,10 @@ async def test_on_a_full_disk_nothing_is_sent(tmp_path, ca):
             fill(filling)
             line.move("www", OTHER)
             await line.pass_time(10 * MINUTE)
-            shown = line.records()["www"]
             filling.unlink()  # noqa: ASYNC240 - in memory
             sent = [address for _, address in requests["www"]]
             await line.pass_time(10 * MINUTE)
-    assert "cannot be saved" in shown["message"]
-    assert sent == [IPV4]
-    assert [address for _, address in requests["www"]] == [IPV4, OTHER]
+    assert sent == [address for _, address in requests["www"]] == [IPV4, OTHER]
 
 
 @pytest.mark.kernel

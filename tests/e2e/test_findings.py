@@ -78,7 +78,7 @@ def test_the_notes_on_exceptions_last_as_long_as_the_name_stays_in_the_list(rout
     (router.policies / "names.txt").write_text("open.test\n")
     router.start()
     notes = {
-        "keep.txt": "matches nothing",
+        "other.test": "matches nothing",
         "open.test": 'add "**.open.test"',
         'open.test, "**.open.test"': "",
     }
