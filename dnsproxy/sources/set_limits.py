@@ -11,7 +11,6 @@ Release 0.13.0 accepted these, so they never keep a policy from loading at a sta
 
 from __future__ import annotations
 
-from difflib import get_close_matches
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -132,6 +131,8 @@ def _about_denied_ports(opener: Grant) -> str:
 
 def _about_wrong_name(sets: list[str], with_twins: list[str]) -> str:
     """Return a note if one of the sets looks like a misspelling of a set with a twin, or like that twin."""
+    from difflib import get_close_matches  # noqa: PLC0415 - half a MB, which only this note needs
+
     for written in map(UserSet.of, sets):
         of_table = {
             each.name: each

@@ -11,6 +11,7 @@ from dnsproxy.dyndns.domain import Missing, PasswordPlace
 from dnsproxy.dyndns.models import ENDPOINT
 from dnsproxy.dyndns.outcomes import Password
 from dnsproxy.sources import folder
+from dnsproxy.sources.folder import broken_records
 from dnsproxy.wire import addresses
 
 # The original's own sample, and a Secret as its README has it.
@@ -205,7 +206,8 @@ def test_a_file_that_is_no_yaml_is_ours_unless_it_may_have_a_policy():
         "kind: Domain\nfile: /etc/dnsproxy/password\na: [",
         "kind: Domain\n---\nkind: EgressPolicy\na: [",
     )
-    assert load([("ours.yaml", ours), ("both.yaml", both)]).broken == {"ours.yaml"}
+    texts = [("ours.yaml", ours), ("both.yaml", both)]
+    assert broken_records(texts, load(texts).broken) == {"ours.yaml"}
 
 
 def test_a_secret_that_is_no_utf_8_is_reported_with_its_place(tmp_path):
