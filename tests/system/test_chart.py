@@ -428,8 +428,9 @@ def test_beside_multus_pods_are_held_or_the_node_says_so_and_they_start_without_
     restrict(cluster)
     wait_for(lambda: node.succeeds("test", "-e", copy), "the gate")
     start_multus("/etc/cni/net.d/10-pods.conflist")
-    warning = wait_for(lambda: events(cluster, "n1").get(("Warning", "PodsNotHeld")), "an Event")
-    assert "Restart the pod of Multus" in warning
+    # The node may have an older Event with this reason.
+    warnings = "events", "--field-selector", "involvedObject.name=n1,type=Warning,reason=PodsNotHeld"
+    wait_for(lambda: "Restart the pod of Multus" in str(cluster.get(*warnings)), "an Event")
 
     start_multus(copy)
     assert_a_pod_starts("before-boot")

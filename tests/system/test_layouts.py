@@ -95,7 +95,7 @@ def test_docker_from_a_snap_gets_its_own_file_and_unit(box):
     host.sh(f"mkdir -p /etc/docker; mv {SNAP_SETTINGS} /etc/docker; echo {{}} >{SNAP_SETTINGS}")
     assert SNAP_SETTINGS in host.sh("dnsproxy doctor")
     # An ordinary user cannot identify that process, so the usual file proves nothing to them.
-    said = host.sh("setpriv --reuid=nobody --regid=docker --clear-groups dnsproxy doctor || true")
+    said = host.sh("setpriv --reuid=nobody --regid=docker --groups=dnsproxy-files dnsproxy doctor || true")
     assert "cannot find the process of dockerd" in said
 
 
