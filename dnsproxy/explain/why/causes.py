@@ -110,9 +110,10 @@ def read_client(table: EndpointTable, text: str) -> Endpoint | str | None:
     """
     if (named := table.named(text)) is not None:
         return named
-    for endpoint in table.endpoints if text.count(":") == 5 else ():
-        if text.lower() in map(as_text, endpoint.macs):
-            return endpoint
+    if text.count(":") == 5:  # It may be a MAC address.
+        for endpoint in table.endpoints:
+            if text.lower() in map(as_text, endpoint.macs):
+                return endpoint
     try:
         return table.find(addresses.from_text(text)) or text
     except ValueError:
