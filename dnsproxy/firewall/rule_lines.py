@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.firewall import upkeep
@@ -26,13 +27,14 @@ OPEN_CONNECTIONS: Final = (
 )
 # After `flush ruleset`, the sets are empty for a moment. This set has its elements during that time.
 JUST_LOADED: Final = "set just_loaded { type inet_proto; timeout 20s; elements = { tcp, udp }; }"
+_AWAITS_REFILL: Final = f"ct label & {REFUSED_BIT} != {REFUSED_BIT} meta l4proto @just_loaded"
 # These rules get the labelled connections whose address is in no set: it was revoked, or awaits the refill.
 _NO_LONGER_IN_SETS: Final = (
     # TCP sends a dropped packet again, but a reset is final. It never gets one, because a saved ruleset
     # brings `just_loaded` back empty.
     f"{_HAS_LABEL} meta l4proto tcp drop",
     # A program that uses UDP sees even a dropped packet as an error, so its packets pass after a load.
-    f"{_HAS_LABEL} ct label & {REFUSED_BIT} != {REFUSED_BIT} meta l4proto @just_loaded accept",
+    f"{_HAS_LABEL} {_AWAITS_REFILL} accept",
     # No rule can take a label away. So a second one keeps a revoked connection out of each later load.
     f"{_HAS_LABEL} ct label set {REFUSED_BIT}",
 )
@@ -48,6 +50,8 @@ _UNKNOWN_CONNECTIONS: Final = (
 )
 # Without the reset, a program of this host would notice the refusal only after a second.
 REFUSAL: Final = *_NO_LONGER_IN_SETS, REPORT, "meta l4proto tcp reject with tcp reset", "reject"
+# This chain looks the senders of replies up in the sets. It admits no connection.
+FROM_SERVERS: Final = "from_servers"
 _IS_QUERY: Final = "meta l4proto { tcp, udp } th dport 53"
 REDIRECT: Final = f"{_IS_QUERY} redirect"
 KEEPS_DNS: Final = "DNS keeps working, whatever rewrites resolv.conf"
@@ -113,22 +117,27 @@ def how_to_fill_twins(sets: Sequence[str], *, is_host: bool) -> str:
     return f"{run_init}, or {edit_settings}" if is_host else edit_settings
 
 
-def for_table(sets: Sequence[UserSet], mark: int, *, has_zones: bool = True) -> dict[str, list[str]]:
-    """Return the lines for a table with these sets, by where they go. None of them refuses anything."""
+def for_table(
+    sets: Sequence[UserSet], mark: int, *, has_zones: bool = True, has_labels: bool = True
+) -> dict[str, list[str]]:
+    """Return the lines for a table with these sets, by where they go. None of them refuses a connection."""
+    verdict = f"{SET_LABEL} accept" if has_labels else "accept"
     declarations, admitted = [], []
     for each in sets:
         declarations.append(f"{each.declaration}   # dnsproxy fills it")
         declarations.append(f"{each.twin_declaration}   # and this one, for entries with ports")
         on_port, by_icmp = port_matches(each.version, each.twin)
         admitted += [
-            f"{_MATCH[each.version]} daddr @{each.name} {SET_LABEL} accept   # entries without ports",
-            f"{on_port} {SET_LABEL} accept   # entries with ports",
-            f"{by_icmp} {SET_LABEL} accept   # entries with `ping`",
+            f"{_MATCH[each.version]} daddr @{each.name} {verdict}   # entries without ports",
+            f"{on_port} {verdict}   # entries with ports",
+            f"{by_icmp} {verdict}   # entries with `ping`",
         ]
     declarations.append(f"{JUST_LOADED}   # for the rules that you add later")
     chains = [f"{redirecting_chain(sets[0].family, mark)}   # {KEEPS_DNS}"]
     if has_zones:
         chains.append(f"{zone_chain(mark)}   # {KEEPS_APART}")
+    if has_labels:
+        chains += _ending_streams(sets)
     return {
         f"Add this to your table {sets[0].table}": [*declarations, *chains],
         "Add this to its chain at the hook `output`, before any rule that refuses": [
@@ -138,6 +147,45 @@ def for_table(sets: Sequence[UserSet], mark: int, *, has_zones: bool = True) -> 
             *admitted,
         ],
     }
+
+
+def _ending_streams(sets: Sequence[UserSet]) -> list[str]:
+    """Return the set and the chains that end what the server of a removed name sends to this host.
+
+    TCP ends when the client's acknowledgements are refused, but a UDP server needs none. Its packets cannot
+    simply be compared with the sets, since another rule of the user's may still admit the flow, such as that
+    of a VPN. Only the client's packets show this, by getting out. So each of them keeps the way back open for
+    30 seconds, which is what a NAT does, and more than the 25 seconds between the keepalives of a VPN.
+    """
+    accepted = []
+    for each in sets:
+        server = f"{_MATCH[each.version]} saddr"
+        accepted += [f"{server} @{each.name}", f"{server} . meta l4proto . th sport @{each.twin}"]
+    accepted += ["ct id @sent_lately", _AWAITS_REFILL]
+    judging = [*(f"{match} accept" for match in accepted), f"ct label set {REFUSED_BIT} drop"]
+
+    # An ICMP error has the labels of its connection too, but its state is `related`.
+    is_reply = f"{_HAS_LABEL} ct state established ct direction reply meta l4proto != tcp"
+    version, *other_versions = {each.version for each in sets}
+    if sets[0].family == "inet" and not other_versions:  # Another table has the set of the other version.
+        is_reply += f" meta nfproto ipv{version}"
+    got_out = f"{_HAS_LABEL} ct direction original meta l4proto != tcp"
+    noting = [
+        f"{got_out} update @sent_lately {{ ct id }}",
+        # A revoked flow gets packets out for 20 seconds after a load, and must still end within 30.
+        f"{got_out} meta l4proto @just_loaded update @sent_lately {{ ct id timeout 10s }}",
+    ]
+    return [
+        "# With these lines, a UDP stream ends with its name, although its server needs no acknowledgements.",
+        "set sent_lately { typeof ct id; flags dynamic; timeout 30s; }",
+        *_chain("replies", ["type filter hook input priority filter", f"{is_reply} goto {FROM_SERVERS}"]),
+        *_chain(FROM_SERVERS, judging),
+        *_chain("to_servers", ["type filter hook postrouting priority filter", *noting]),
+    ]
+
+
+def _chain(name: str, lines: Iterable[str]) -> list[str]:
+    return [f"chain {name} {{", *(f"    {line};" for line in lines), "}"]
 
 
 def port_matches(version: str, set_name: str) -> tuple[str, str]:
@@ -168,9 +216,8 @@ def end_of_output(family: str) -> list[str]:
 
 
 def without_labels(rules: str) -> str:
-    """Return a text of rules for a kernel without conntrack labels. Open connections then go on."""
-    for rule in _NO_LONGER_IN_SETS:
-        rules = rules.replace(rule, f"# {rule}")
+    """Return a file of rules for a kernel without conntrack labels. Open connections then go on."""
+    rules = re.sub(r"(?m)^(\t*)(?=ct label)", r"\1# ", rules)
     return rules.replace(f" {SET_LABEL}", "").replace(f" {_LACKS_LABEL}", "")
 
 

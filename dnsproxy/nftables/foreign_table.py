@@ -24,12 +24,13 @@ from dnsproxy.nftables.messages import (
     GET_RULES,
     GET_SETS,
     RULE_EXPRESSIONS,
+    can_admit,
     is_our_chain,
     read_sets,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from dnsproxy.namemanager.elements import TableId
     from dnsproxy.nftables.connection import Connection
@@ -146,18 +147,19 @@ class Table:
                 blocks[-1].add(rule)
         return self._blocks[chain]
 
-    def steps_named(self, name: str) -> Iterator[Expression]:
-        """Yield the expressions of one kind in all rules."""
+    def steps_named(self, name: str, chains: Iterable[str] | None = None) -> Iterator[Expression]:
+        """Yield the expressions of one kind in the rules of some chains, or of all."""
         packed_name = f"{name}\0".encode()
-        for rules in self.chains.values():
-            for rule in rules:
+        for chain in self.chains if chains is None else chains:
+            for rule in self.chains[chain]:
                 if packed_name in rule.packed:  # This spares decoding the other rules.
                     yield from (step for step in self.expressions(rule) if step.name == name)
 
     @cached_property
     def used_sets(self) -> set[str]:
-        """The names of the sets that some rule looks into."""
-        return {text_of(lookup.data[1]) for lookup in self.steps_named("lookup")}
+        """The names of the sets that some rule looks into before it admits a connection."""
+        lookups = self.steps_named("lookup", filter(can_admit, self.chains))
+        return {text_of(lookup.data[1]) for lookup in lookups}
 
     @cached_property
     def declared_sets(self) -> dict[str, bytes]:

@@ -34,7 +34,6 @@ covered.video A 198.51.101.7
 *.house AAAA {TOMORROW}5
 """
 both_guides = pytest.mark.parametrize("guide", [GUIDE, RELEASED], ids=["today", "0.5.0"])
-QUICK = "import dnsproxy.daemon.follower as follower; follower.SHORTEST_PAUSE = 0.2"
 
 
 @pytest.fixture
@@ -308,7 +307,7 @@ def test_admit_a_dyndns_name(site, guide):
     server = publish(old)
     set_up(site, ADMIT, guide=guide)
     site.amend(upstream={"attempt": 0.5, "timeout": 1.0})
-    site.start(patch=QUICK)
+    site.start(patch=sites.QUICK)
     options = {"family": socket.AF_INET6, "dualstack_ipv6": True, "backlog": 4096}
     with site.router.call(lambda: socket.create_server(("::", 22), **options)) as sshd:
         wait_for(lambda: old[0] in site.router.run("nft", "list", "table", "inet", "admit").stdout)
@@ -332,7 +331,7 @@ def test_admit_a_dyndns_name(site, guide):
         server = site.nsd({"example.com": "a broken zone gets SERVFAIL"})
         site.stop()
         load(site, block(ADMIT, "nft"))
-        site.start(patch=QUICK)
+        site.start(patch=sites.QUICK)
         wait_for(warnings)
         site.collect()
         assert admitted() == new
@@ -352,13 +351,13 @@ def test_a_followed_address_outlasts_weeks_without_the_daemon_and_then_moves(gro
     server = site.nsd({"example.com": "home 1 A 198.51.100.1"})
     set_up(site, ADMIT)
     site.amend(firewall=firewall, upstream={"attempt": 0.5, "timeout": 1.0})
-    site.start(group, patch=QUICK)
+    site.start(group, patch=sites.QUICK)
     wait_for(admitted)
     site.stop()
     stop_server(site, server)
     load(site, block(ADMIT, "nft"))
     site.start(
-        group, patch=f"import time; wall = time.time; time.time = lambda: wall() + 14 * 86_400; {QUICK}"
+        group, patch=f"import time; wall = time.time; time.time = lambda: wall() + 14 * 86_400; {sites.QUICK}"
     )
     wait_for(lambda: messages(site.admin("GET", "/v1/status"), "set-warning"))
     site.collect()

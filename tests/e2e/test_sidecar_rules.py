@@ -1,24 +1,15 @@
 """The rules of both sidecars, without a container. tests/system has them in Docker and in a pod."""
 
-from pathlib import Path
-
 import pytest
-import yaml
-from e2e.test_ending_connections import DENIED, DENIED6, KEPT, Rules, carries_data, restricted
 from helpers.patience import wait_for
+from helpers.router.shipped_rules import DENIED, DENIED6, KEPT, SIDECARS, carries_data, restricted
 
 pytestmark = pytest.mark.kernel
 
-CONFIG = Path(__file__).parents[2] / "config"
-RULES = {
-    "pod": next(yaml.safe_load_all((CONFIG / "sidecar.yaml").read_text()))["data"]["rules.nft"],
-    "dev container": (CONFIG / "devcontainer/dnsproxy/rules.nft").read_text(),
-}
 
-
-@pytest.fixture(params=RULES)
+@pytest.fixture(params=SIDECARS)
 def sidecar(request):
-    with restricted(Rules(RULES[request.param], "dnsproxy")) as sidecar:
+    with restricted(SIDECARS[request.param]) as sidecar:
         yield sidecar
 
 

@@ -4,11 +4,11 @@ import shutil
 
 import pytest
 import yaml
-from e2e.test_ending_connections import carries_data
 from e2e.test_same_policy import ALL, WEB
 from helpers.guides.sets_guide import blocks
 from helpers.patience import wait_for
 from helpers.router.restricted_host import ADDRESSES, SETS, restricted_host
+from helpers.router.shipped_rules import carries_data
 from releases.scenario import with_code_of
 
 pytestmark = pytest.mark.kernel

@@ -353,13 +353,11 @@ def test_a_finished_installation_gets_no_steps_for_later(run, tmp_path):
 def test_the_file_of_rules_has_the_lines_that_an_own_table_gets():
     template = " ".join(setups.fill("dnsproxy-rules.nft", mark=53).split())
     (sets,) = rule_lines.by_table(sets_setup.SETS).values()
-    *declarations, redirect, zone = next(iter(rule_lines.for_table(sets, 53).values()))
-    *_, rules = rule_lines.for_table(sets, 53).values()
-    of_chain = []
-    for chain in redirect, zone:
-        of_chain += chain.partition("{ ")[2].partition("; }")[0].split("; ")
-    for line in *declarations, *of_chain, *rules, *rule_lines.end_of_output("inet")[:-2]:
-        assert line.partition("   #")[0] in template
+    for_table, rules = rule_lines.for_table(sets, 53).values()
+    for line in *for_table, *rules, *rule_lines.end_of_output("inet")[:-2]:
+        # The file spreads each chain over several lines.
+        for statement in re.split(r"(?<=\{) (?=type)|;", line.partition("#")[0]):
+            assert statement.strip() in template
 
 
 @pytest.mark.parametrize(

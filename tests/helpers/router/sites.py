@@ -30,6 +30,7 @@ SAMPLE_RULES = Path(__file__).parents[3] / "config/nftables/example.nft"
 SAMPLE_MAC = "02:00:00:00:01:05"
 PRIVATE = ["198.51.100.0/22", "2001:db8:1::/64"]
 LEARNED = "ep.default.client.port4"
+QUICK = "import dnsproxy.daemon.follower as follower; follower.SHORTEST_PAUSE = 0.2"
 
 ENDPOINTS = """
 apiVersion: dnsproxy/v1
