@@ -10,11 +10,11 @@ from dnsproxy.linux import memory
 if TYPE_CHECKING:
     from dnsproxy.proxy.exchange import Exchange
 
-PERIOD: Final = 86_400.0  # seconds
+PERIOD: Final = 3_600.0  # seconds; by default, leases and the last answers for links end after this time
 
 
 async def keep_pruning(exchange: Exchange) -> None:
-    """Prune the caches once a day, until cancelled."""
+    """Prune the caches once an hour, until cancelled."""
     while True:
         await asyncio.sleep(PERIOD)
         for _ in exchange.prune(asyncio.get_running_loop().time()):

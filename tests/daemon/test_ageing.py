@@ -1,4 +1,4 @@
-"""The daily pruning, on virtual time."""
+"""The hourly pruning, on virtual time."""
 
 import asyncio
 from types import SimpleNamespace
@@ -11,15 +11,15 @@ from dnsproxy.daemon.ageing import PERIOD, keep_pruning
 
 
 @pytest.mark.virtual
-async def test_the_caches_are_pruned_once_a_day(monkeypatch):
+async def test_the_caches_are_pruned_once_an_hour(monkeypatch):
     monkeypatch.setattr(asyncio, "to_thread", AsyncMock())  # Virtual time does not wait for a thread.
-    start, days = asyncio.get_running_loop().time(), []
+    start, hours = asyncio.get_running_loop().time(), []
 
     def prune(now):
         yield
-        days.append(round((now - start) / PERIOD))
-        assert len(days) < 5
+        hours.append(round((now - start) / PERIOD))
+        assert len(hours) < 5
 
     async with background(keep_pruning(SimpleNamespace(prune=prune))):
         await asyncio.sleep(2.5 * PERIOD)
-    assert days == [1, 2]
+    assert hours == [1, 2]
