@@ -33,6 +33,7 @@ import os
 import socket
 from array import array
 from errno import EAGAIN, EINTR
+from functools import cache
 from itertools import accumulate
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -130,6 +131,12 @@ def flow_of(peer: bytes) -> tuple[bytes, bytes]:
     return peer[2:4], peer[_ANY_IPV6.interface - 16 : _ANY_IPV6.interface]
 
 
+@cache  # A list takes about 100 kB, and most layouts have the same formats.
+def _structs_by_count(item_format: str) -> list[Struct]:
+    """Return the formats of batches with 0 to `BATCH` items."""
+    return [Struct(item_format * count) for count in range(BATCH + 1)]
+
+
 class _Memory:
     """The headers of a batch, with all values that do not change from call to call."""
 
@@ -167,9 +174,9 @@ class Receiver:
             iovec.base = memory.base + start
             iovec.length = limit + 1
         self._headers = memoryview(memory.messages).cast("B")
-        self._lengths = [Struct(_LENGTH * count) for count in range(BATCH + 1)]
-        self._peers = [Struct(f"{layout.peer}s" * count) for count in range(BATCH + 1)]
-        self._addresses = [Struct(f"{layout.address}{layout.control}x" * count) for count in range(BATCH + 1)]
+        self._lengths = _structs_by_count(_LENGTH)
+        self._peers = _structs_by_count(f"{layout.peer}s")
+        self._addresses = _structs_by_count(f"{layout.address}{layout.control}x")
         self._interfaces: memoryview | None = None
         if layout.control:
             words = memoryview(memory.peers).cast("I")
@@ -212,7 +219,7 @@ class Sender:
         self._data = memory.data
         self._peers = memory.peers
         self._iovecs = memoryview(memory.iovecs).cast("B")
-        self._places = [Struct("NN" * count) for count in range(BATCH + 1)]
+        self._places = _structs_by_count("NN")
 
     def send(self, fd: int, wires: Sequence[bytes], peers: Sequence[bytes]) -> int:
         """Hand up to `BATCH` datagrams to the kernel; return how many it took, or -errno if not the first.
