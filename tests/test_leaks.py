@@ -11,8 +11,12 @@ from helpers.engine.core import Sent
 from helpers.engine.exchange_world import CI, DOCUMENTS, World
 
 from dnsproxy.kubernetes.agent import objects
+from dnsproxy.observe.refused import RefusedConnections
+from dnsproxy.proxy.records.seen import Seen
+from dnsproxy.state.journal import apply_changes
 from dnsproxy.util.sharing import RECENT, share
 from dnsproxy.wire.names import from_text
+from dnsproxy.wire.refused import Refused
 
 MEASURED = 3_000
 
@@ -35,8 +39,11 @@ def blocks_left_by(come_and_go):
 
 
 @pytest.mark.exhaustive
-def test_names_that_have_expired_leave_nothing_behind():
-    world = World(1, DOCUMENTS.replace("{name: www.example.com,", '{pattern: "*.example.com",'))
+@pytest.mark.parametrize("zombies", [0, 10_000], ids=["without zombies", "without conntrack"])
+def test_names_that_have_expired_leave_nothing_behind(zombies):
+    documents = DOCUMENTS.replace("{name: www.example.com,", '{pattern: "*.example.com",')
+    world = World(1, documents, bounds={"zombies_per_endpoint": zombies})
+    world.caches.passes.observing = False
     upstream = Sent()
     for channel in world.servers[0].udp:
         channel.sink.send = lambda wire, _, channel=channel: upstream.send(wire, channel)
@@ -63,6 +70,23 @@ def test_names_that_have_expired_leave_nothing_behind():
             world.exchange.used_entries.forget_recent()
 
     assert blocks_left_by(look_up) < MEASURED / 10
+
+
+@pytest.mark.exhaustive
+def test_refused_connections_to_new_addresses_leave_nothing_behind():
+    world, seen, stored = World(1), Seen(), {}
+    refused = RefusedConnections(world.plan, seen)
+
+    def refuse(number):
+        world.now += 0.2
+        refused.add(Refused("default.ci", b"", CI, b"\x17" + number.to_bytes(3), 6, 443), world.now)
+        if number % 150 == 0:
+            rows = {}
+            list(seen.take(rows, world.now, 0.0, whole=False))
+            apply_changes(rows, stored)
+
+    assert blocks_left_by(refuse) < MEASURED / 10
+    assert seen.connections("default/ci")
 
 
 @pytest.mark.exhaustive

@@ -7,7 +7,7 @@ import pytest
 
 from dnsproxy.cache.leases import FEW
 from dnsproxy.cache.passes import Passes
-from dnsproxy.cache.renewals import Question
+from dnsproxy.cache.questions import Question
 from dnsproxy.cache.zombies import Zombies
 from dnsproxy.wire.names import from_text
 

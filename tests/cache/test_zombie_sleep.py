@@ -19,7 +19,8 @@ from helpers.engine.zombie_world import (
 )
 
 from dnsproxy.cache.lookups import LookupCache
-from dnsproxy.cache.renewals import LIFE, Question
+from dnsproxy.cache.questions import Question
+from dnsproxy.cache.renewals import LIFE
 from dnsproxy.cache.zombies import ZombieRecord
 
 GRACE = 100.0
@@ -212,10 +213,10 @@ def test_a_renewed_zombie_sleeps_until_its_next_question_and_ends_after_a_week()
     these = renewed()
     renewals = these.renewals
     assert (list(renewals.due), these.alive, watched(these)) == ([Question(A, 4)], 0, set())
-    renewals.due.clear()
+    renewals.due.discard(Question(A, 4))
     renewals.answered(A, [ONE], [ONE], GRACE, due_at=500.0)
     collect(these, 499.0)
-    assert (renewals.due, renewals.changed) == ({}, set())
+    assert (list(renewals.due), renewals.changed) == ([], set())
     collect(these, 500.0)
     assert list(renewals.due) == [Question(A, 4)]
     renewals.answered(A, [ONE], [ONE], 500.0, due_at=2 * LIFE)

@@ -660,3 +660,27 @@ def test_old_addresses_of_a_rotating_name_go_although_new_ones_keep_coming():
         scan(these, turn)
         collect(these, turn)
     assert pairs(these) == {(A, bytes((192, 0, 2, 9)))}
+
+
+def test_of_equal_zombies_the_one_that_was_added_first_is_evicted_first_at_each_time():
+    these = zombies(maximum=350, grace=1000.0)
+    added = [(number * 7 % 700).to_bytes(4) for number in range(100)]
+    added += [number.to_bytes(4) for number in range(2_000, 1_400, -1)]
+    for number, address in enumerate(added):
+        these.add(numbered(number), address, 0.0 if number < 100 else 1.0)
+    scan(these, 2.0)
+    collect(these, 2.0)
+    assert set(these.held()) == set(added[-350:])
+
+
+def test_a_zombie_that_is_added_during_the_survey_waits_for_the_next_round():
+    these = zombies(maximum=10, chunk=1)
+    these.add(A, ONE, 0.0)
+    steps = these.collect(1.0, LookupCache(0, 0, 1000))
+    while not next(steps)[1]:
+        pass
+    these.add(B, TWO, 1.0)
+    list(steps)
+    assert these.alive == 1
+    collect(these, 2.0)
+    assert these.alive == 2
