@@ -29,6 +29,7 @@ PARTS = {  # the name of the script and of its section -> its arguments
     "blocklist": (),
     "notes": (),
     "renewal": (),
+    "idle": (),
     "aged": (),
     "aged_changes": (),
     "policy_diff": (),

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.admin.state import TEXT_COST, Row, State, Steps, Time, in_steps
 from dnsproxy.observe.totals import HOUR, HOURS, KEPT, Hour
 from dnsproxy.util import times
+from dnsproxy.util.beat import beat
 from dnsproxy.util.stored import skipping_unreadable
 from dnsproxy.wire import names
 
@@ -119,7 +120,7 @@ class Recorder:
                 tasks.create_task(record(self._state))
                 while True:
                     for _ in range(round(STORING / COUNTING)):
-                        await asyncio.sleep(COUNTING)
+                        await beat(COUNTING)
                         self._count()
                     await self._store()
         finally:

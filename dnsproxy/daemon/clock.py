@@ -6,6 +6,8 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.util.beat import until_beat
+
 if TYPE_CHECKING:
     from dnsproxy.linux.suspend import SleepMeter
     from dnsproxy.proxy.exchange import Exchange
@@ -24,7 +26,7 @@ async def keep_time(exchange: Exchange, suspended: SleepMeter, tick: float) -> N
             await asyncio.sleep(tick)
         else:
             with suppress(TimeoutError):
-                async with asyncio.timeout(IDLE_TICK):
+                async with asyncio.timeout(until_beat(IDLE_TICK)):
                     await asked.wait()
         if slept := suspended.take():
             exchange.age(slept, now())

@@ -1,7 +1,8 @@
 """The event loop of the commands that go on running, and the threads beside it.
 
 A call in a thread can hang: the lookup of a name at a dead server takes half a minute, and a file on a dead
-network share never opens. So each call has a thread of its own, and the end of the program waits for none.
+network share never opens. So no call waits for another one's thread, and the end of the program waits for
+none. A few threads stay for later calls, because even an idle daemon looks at its files each second.
 Calls that must be finished, such as a write to the state on disk, have executors of their own.
 """
 
@@ -11,6 +12,7 @@ import asyncio
 import os
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
+from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 import structlog
@@ -21,6 +23,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 MOST: Final = 256  # threads at a time; each one that hangs keeps some 100 KB
+KEPT: Final = 4  # threads that wait for another call
 RETRY: Final = 0.2  # seconds between two tries to start a thread that the system has refused
 
 log = structlog.get_logger("dnsproxy")
@@ -33,6 +36,9 @@ class Threads(ThreadPoolExecutor):
         super().__init__(1)
         self._room = threading.BoundedSemaphore(MOST)
         self._lacks_threads = False
+        self._waiting: list[SimpleQueue[Callable[[], None] | None]] = []  # the inbox of each idle thread
+        self._kept = KEPT
+        self._waiting_lock = threading.Lock()  # It guards the two above.
 
     def submit(self, call: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:  # noqa: ANN401 - as inherited
         """Start a call as soon as the system has a thread for it; RuntimeError if MOST others hang."""
@@ -55,8 +61,14 @@ class Threads(ThreadPoolExecutor):
         return done
 
     def _start(self, work: Callable[[], None]) -> None:
+        with self._waiting_lock:
+            if self._waiting:
+                self._waiting.pop().put(work)
+                return
+        inbox: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        inbox.put(work)
         try:
-            threading.Thread(target=work, name="call", daemon=True).start()
+            threading.Thread(target=self._serve, args=[inbox], name="call", daemon=True).start()
         except RuntimeError:
             # Every caller copes with a slow call, but an error here would leave its work half done.
             if not self._lacks_threads:
@@ -66,8 +78,21 @@ class Threads(ThreadPoolExecutor):
         else:
             self._lacks_threads = False
 
-    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Wait for nothing."""
+    def _serve(self, inbox: SimpleQueue[Callable[[], None] | None]) -> None:
+        while work := inbox.get():
+            work()
+            del work  # Its arguments and its result may be large.
+            with self._waiting_lock:
+                if len(self._waiting) >= self._kept:
+                    return
+                self._waiting.append(inbox)
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: ARG002 - as inherited
+        """Let the idle threads end, and wait for nothing."""
+        with self._waiting_lock:
+            self._kept = 0
+            while self._waiting:
+                self._waiting.pop().put(None)
 
 
 def run(work: Coroutine[Any, Any, int | None]) -> int:

@@ -18,6 +18,7 @@ from dnsproxy.daemon.build import addresses_of
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import systemd
 from dnsproxy.proxy.transport.sockets import bound, is_missing, resolve
+from dnsproxy.util.beat import beat
 from dnsproxy.util.waiting import first
 
 if TYPE_CHECKING:
@@ -93,7 +94,7 @@ class Listening:
                 log.warning("cannot listen on an address", reason=reason)
             if reasons != former or offered != former_sockets:
                 changed()
-            await first(self._due.wait(), asyncio.sleep(RECHECK))
+            await first(self._due.wait(), beat(RECHECK))
 
     async def _serve(self, address: SocketAddress, listeners: Listeners, offered: list[socket.socket]) -> str:
         """Open the sockets of an address if it needs new ones. Return why it is not served, or ""."""

@@ -11,6 +11,7 @@ import structlog
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.why.notices import Notice, next_notice
 from dnsproxy.observe.news import BURST, WAITING, News
+from dnsproxy.util.beat import beat
 
 if TYPE_CHECKING:
     from dnsproxy.admin.state import State
@@ -52,11 +53,12 @@ class Notices:
             if self._hook is not None:
                 tasks.create_task(self._send(self._hook))
             while True:
-                await asyncio.sleep(PAUSE)
-                if turn := self._news.next_turn(self._state.clock()):
+                await beat(1.0)
+                while turn := self._news.next_turn(self._state.clock()):
                     key, queue = turn
                     if notice := await next_notice(self._state, key, queue, self._state.ahead()):
                         self._tell(key, notice)
+                    await asyncio.sleep(PAUSE)
 
     def _tell(self, key: str, notice: Notice) -> None:
         if self._logs:

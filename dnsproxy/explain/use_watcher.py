@@ -19,6 +19,7 @@ from dnsproxy.observe.list_ages import ListAges
 from dnsproxy.observe.use_record import RESOLUTION, PolicyRecord, Use, UseRecord
 from dnsproxy.rules.allowing import allowing_lists, entry_key, name_entries, policy_key
 from dnsproxy.rules.listed import Listed, irregular_rows
+from dnsproxy.util.beat import beat
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -100,7 +101,7 @@ class UseWatcher:
                     if self.restricted_by_user and state.plan.caches.passes.next_at is None:
                         await state.tracker.pass_now()
                 await self._store(keeper, everything=is_sweep_due)
-                await asyncio.sleep(TICK)
+                await beat(TICK)
         finally:
             await self.update()
             await self._store(keeper, everything=True)

@@ -37,6 +37,7 @@ from dnsproxy.rules.units import (
 from dnsproxy.sources import unit_work
 from dnsproxy.sources.unit_work import Coverage, Remark
 from dnsproxy.util import resolver_file
+from dnsproxy.util.beat import until_beat
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -201,7 +202,7 @@ class LocalEndpoints:
             self._has_news.clear()
             await refresh()
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._has_news.wait(), POLL if self._completed else None)
+                await asyncio.wait_for(self._has_news.wait(), until_beat(POLL) if self._completed else None)
 
 
 def _is_same(known: Endpoint, present: Endpoint) -> bool:

@@ -7,6 +7,7 @@ from time import thread_time
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.util import files
+from dnsproxy.util.beat import until_beat
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable
@@ -16,8 +17,8 @@ if TYPE_CHECKING:
 
 # A change counts when two looks agree, because an editor or a copy may pause in the middle of a file.
 # Together, these two keep the promise that an edit applies within two seconds.
-INTERVAL: Final = 0.75  # seconds between two looks while nothing changes
-SETTLE: Final = 1.0  # seconds between two looks that have to agree
+INTERVAL: Final = 1.0  # seconds between two looks while nothing changes
+SETTLE: Final = 0.8  # seconds between two looks that have to agree
 BRIEF: Final = 0.05  # takes the place of one of them where somebody waits for the change
 # Looks at many files become rarer. A pause lasts this many times as long as a look, at least.
 QUIET_PAUSE, SETTLING_PAUSE = 100, 10
@@ -54,7 +55,8 @@ class FileWatcher:
         known = self._last_read = since
         cost = 0.0
         while True:
-            await asyncio.sleep(max(BRIEF if self._is_awaited() else INTERVAL, QUIET_PAUSE * cost))
+            pause = BRIEF if self._is_awaited() else until_beat(INTERVAL)
+            await asyncio.sleep(max(pause, QUIET_PAUSE * cost))
             if self._read_since_last_look not in (None, known):
                 # The caller may have read a file that came and went between two looks, so any state is news.
                 known = ()

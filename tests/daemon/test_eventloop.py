@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import weakref
 from unittest.mock import Mock
 
 import pytest
+from helpers.patience import PATIENCE, wait_for
 from structlog.testing import capture_logs
 
 from dnsproxy.daemon import eventloop
@@ -55,3 +57,26 @@ def test_calls_wait_while_the_system_has_no_thread_left(monkeypatch):
         return await asyncio.to_thread(int, 3)
 
     assert eventloop.run(program()) == 3
+
+
+def test_calls_that_follow_each_other_share_a_few_threads_which_end_with_the_program():
+    async def program():
+        for _ in range(100):
+            used.add(await asyncio.to_thread(threading.current_thread))
+
+    used = set()
+    eventloop.run(program())
+    assert len(used) <= 2 * eventloop.KEPT
+    for thread in used:
+        thread.join(PATIENCE)
+        assert not thread.is_alive()
+
+
+def test_a_waiting_thread_keeps_no_result_alive():
+    class Large:
+        pass
+
+    threads = eventloop.Threads()
+    result = weakref.ref(threads.submit(Large).result())
+    wait_for(lambda: result() is None, "the end of the result")
+    threads.shutdown()

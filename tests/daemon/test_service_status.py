@@ -37,7 +37,7 @@ async def service(monkeypatch):
         await service_status.keep_service_status(made.world.state)
 
     monkeypatch.setattr(survey, "find_outsiders", find_outsiders)
-    monkeypatch.setattr(service_status, "asyncio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr(service_status, "beat", sleep)
     monkeypatch.setattr(service_status, "notify", lambda line: setattr(made, "line", line))
     made.skip = skip
     task = asyncio.create_task(report())

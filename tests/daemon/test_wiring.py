@@ -4,6 +4,7 @@ import asyncio
 import json
 import sqlite3
 import threading
+from collections import defaultdict
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from unittest.mock import AsyncMock, Mock
 
@@ -236,3 +237,23 @@ async def test_a_reload_that_fails_does_not_swallow_a_change_of_resolv_conf(sett
         await until(lambda: proxy.reloader.ended_at > before)
         assert [server.address for server in proxy.upstream.current] == ["127.0.0.3"]
         assert not proxy.reloader.succeeded
+
+
+async def test_the_chores_of_an_idle_daemon_wake_it_together(settings, monkeypatch):
+    loop, deadlines = asyncio.get_running_loop(), defaultdict(list)
+    call_at, test = loop.call_at, asyncio.current_task()
+
+    def note_timer(when, *arguments, **keywords):
+        if (task := asyncio.current_task()) is not test:
+            deadlines[task].append(when)
+        return call_at(when, *arguments, **keywords)
+
+    def chores(rounds):
+        return {task: times for task, times in deadlines.items() if len(times) >= rounds}
+
+    async with running(settings):
+        monkeypatch.setattr(loop, "call_at", note_timer)
+        await until(lambda: len(chores(3)) >= 8)
+        # A busy machine can delay the setting of a single timer.
+        offsets = {task: min(abs(at - round(at)) for at in times) for task, times in chores(2).items()}
+        assert [task for task, offset in offsets.items() if offset > 0.01] == []

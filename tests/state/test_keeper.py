@@ -172,7 +172,7 @@ async def test_longer_leases_are_written_less_often_and_at_the_end(store):
             return super().take(batch, offset)
 
     keeper = Keeper(Watching(), store, clock=lambda: now, wall=lambda: WALL)
-    running = asyncio.create_task(keeper.run(period=0.0))
+    running = asyncio.create_task(keeper.run(period=0.001))
     await enough.wait()
     running.cancel()
     await asyncio.wait([running])

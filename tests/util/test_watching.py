@@ -14,7 +14,8 @@ from dnsproxy.util.watching import FileWatcher
 
 @pytest.fixture
 def no_pauses(monkeypatch):
-    for pause in "INTERVAL", "SETTLE", "QUIET_PAUSE":
+    monkeypatch.setattr(watching, "INTERVAL", 0.001)
+    for pause in "SETTLE", "QUIET_PAUSE":
         monkeypatch.setattr(watching, pause, 0)
 
 
@@ -161,6 +162,7 @@ async def seconds_until_noticed(monkeypatch, *, cost=0.0, **options):
 
 
 async def test_an_edit_counts_within_two_seconds_but_not_at_once(monkeypatch):
+    monkeypatch.setattr(watching, "until_beat", lambda period: period)  # The last look was on the beat.
     assert 1 < await seconds_until_noticed(monkeypatch) < 2
 
 
@@ -169,7 +171,7 @@ async def test_an_awaited_server_is_noticed_within_a_tenth_of_a_second(monkeypat
 
 
 async def test_the_more_a_look_costs_the_rarer_it_is(monkeypatch):
-    assert await seconds_until_noticed(monkeypatch, cost=0.05) == pytest.approx(5 + 1)
+    assert await seconds_until_noticed(monkeypatch, cost=0.05) == pytest.approx(5 + 0.8)
 
 
 def test_a_look_knows_what_it_cost(tmp_path):

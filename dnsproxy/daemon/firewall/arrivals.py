@@ -26,6 +26,7 @@ from dnsproxy.linux import interfaces
 from dnsproxy.namemanager.elements import PROTOCOLS
 from dnsproxy.nftables.evaluation import Packet
 from dnsproxy.observe.losses import ASK_FOR_POD, Loss
+from dnsproxy.util.beat import until_beat
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
@@ -82,12 +83,13 @@ class ArrivalWatch:
                 if await self._may_have_lost() or self._lost:
                     await self._investigate()
             pause = (time.monotonic() - began) * PAUSE_FACTOR
-            await asyncio.sleep(min(max(PERIOD, pause), LONGEST_PAUSE))
+            await asyncio.sleep(min(max(until_beat(PERIOD), pause), LONGEST_PAUSE))
 
     async def _may_have_lost(self) -> bool:
         """Read the counters, and tell whether queries may have been lost since the last reading."""
         # Arrivals are read last, so a query that passes between the readings is never missing.
-        sent, arrived = await self._count_sent(), await self._firewall.counted(ARRIVAL)
+        by_clients, by_host, arrived = await self._firewall.counted(SENT_BY_CLIENTS, SENT_BY_HOST, ARRIVAL)
+        sent = by_clients + by_host
         if sent < self._arrivals.sent:  # the rules have been written anew
             self._missing = inf
         self._arrivals.sent = sent
@@ -98,12 +100,10 @@ class ArrivalWatch:
         else:
             # The difference falls when another program redirects queries to a listener. For a new value to
             # start from, the other order of reading is the safe one. It may be too high, and so hide a loss.
-            self._missing = min(known, await self._count_sent() - arrived)
+            sent_later = sum(await self._firewall.counted(SENT_BY_CLIENTS, SENT_BY_HOST))
+            self._missing = min(known, sent_later - arrived)
         self._is_estimate = self._missing < known
         return self._missing != known or was_estimate
-
-    async def _count_sent(self) -> int:
-        return await self._firewall.counted(SENT_BY_CLIENTS) + await self._firewall.counted(SENT_BY_HOST)
 
     async def _investigate(self) -> None:
         # A reading takes time. Err towards early sending and late arrival, so that it cannot make a gap.

@@ -22,6 +22,7 @@ from dnsproxy.rules.checks import Judgement, Outcome
 from dnsproxy.rules.compiled import Destination, Flow
 from dnsproxy.rules.fields import Check
 from dnsproxy.sources import files
+from dnsproxy.util.beat import beat
 from dnsproxy.wire.refused import Refused
 
 if TYPE_CHECKING:
@@ -64,7 +65,7 @@ async def serve(
             with watching(queues.fileno(), pump.on_readable):
                 pump.on_readable()
                 while not unneeded.is_set():
-                    await asyncio.sleep(TICK)
+                    await beat(TICK)
                     pump.tick()
                     known.expire(loop.time())
                     refused.checks.flows = len(known)

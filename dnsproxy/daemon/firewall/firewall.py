@@ -43,6 +43,7 @@ from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.sources.files import load_documents
 from dnsproxy.sources.source import FormerFirewall
+from dnsproxy.util.beat import beat
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
@@ -200,7 +201,7 @@ class Plane:
     async def _keep_units(self, rules: Rulebook, manager: NameManager) -> None:
         """Repeat that, because a gate closes its slice whenever it cannot reach the daemon."""
         while True:
-            await asyncio.sleep(RELEASE_PERIOD)
+            await beat(RELEASE_PERIOD)
             async with self._writing:
                 if manager.governor.follows(rules.force) and not manager.sharing.is_handed_over:
                     opens_unknown = not (self.has_stored_rules or self._has_opened_unknown)
@@ -219,7 +220,7 @@ class Plane:
                     self._settings = replace(self._settings, resolver_users=users)
                     await self._load(self._force)
             self.missing_users = "; ".join(map(str, unknown))
-            await asyncio.sleep(USERS_PERIOD)
+            await beat(USERS_PERIOD)
 
     async def _load(self, force: InForce) -> None:
         """Write the firewall. Endpoints that need a part which the kernel refuses are closed instead."""
@@ -415,7 +416,7 @@ class Plane:
         while True:
             with suppress(DnsproxyError):  # without the table there is nothing to count
                 refused.packets.update(await self._kept.refused())
-            await asyncio.sleep(COUNT_PERIOD)
+            await beat(COUNT_PERIOD)
 
     async def _bind(self, rules: Rulebook, manager: NameManager) -> None:
         """Give the kernel the neighbour table by which the proxy tells machines apart."""

@@ -11,6 +11,7 @@ import structlog
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.firewall.checks import ASKING
 from dnsproxy.nftables.flowtables import offloading_chains
+from dnsproxy.util.beat import beat
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,7 +32,7 @@ async def watch(has_checks: Callable[[], bool], set_gaps: Callable[[tuple[str, .
             for gap in set(gaps).difference(former):
                 log.error("not enforcing", reason=gap)
             set_gaps(gaps)
-        await asyncio.sleep(PERIOD)
+        await beat(PERIOD)
 
 
 def _gap(chain: str) -> str:

@@ -6,12 +6,13 @@ a file, because neither the settings nor the admin socket can be relied on in an
 
 from __future__ import annotations
 
-import asyncio
 import os
 import socket
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+
+from dnsproxy.util.beat import beat
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -22,7 +23,7 @@ FILE: Final = Path("/var/lib/dnsproxy-boot/switched-off")
 UNTIL_BOOT: Final = Path("/run/dnsproxy-switched-off")  # in its place, if the disk is full or read-only
 # With this empty chain, a daemon confirms that the rules in its table refuse nothing.
 CONFIRMATION: Final = "dnsproxy/switched-off"
-PERIOD: Final = 0.5  # seconds between two looks at the file
+PERIOD: Final = 1.0  # seconds between two looks at the file
 
 
 def is_off() -> bool:
@@ -40,21 +41,21 @@ def clear() -> None:
 async def follow(apply: Callable[[], None]) -> None:
     """Have a daemon look at the switch again and again."""
     while True:
-        await asyncio.sleep(PERIOD)
+        await beat(PERIOD)
         apply()
 
 
 async def confirm_without_firewall(table: TableId, has_followed: Callable[[], bool]) -> None:
     """Hold an abstract socket while a daemon is switched off. One that only fills sets has no chains."""
     while True:
-        await asyncio.sleep(PERIOD)
+        await beat(PERIOD)
         if not has_followed():
             continue
         # The name is taken while the instance that this one replaces still runs.
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sign:
             sign.bind(_socket_name(table))
-            while has_followed():  # noqa: ASYNC110 - the switch is polled too
-                await asyncio.sleep(PERIOD)
+            while has_followed():
+                await beat(PERIOD)
 
 
 def is_confirmed_without_firewall(table: TableId) -> bool:

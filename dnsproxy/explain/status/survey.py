@@ -20,6 +20,7 @@ from dnsproxy.explain.status.unrouted import find_unrouted
 from dnsproxy.explain.why import surroundings
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.own_sets import clients_fill_user_sets
+from dnsproxy.util.beat import beat
 
 if TYPE_CHECKING:
     from dnsproxy.errors import Finding
@@ -61,7 +62,7 @@ class Surveyor:
     async def watch_enforcement(self) -> None:
         """Keep these parts true for readers that cannot wait. A device comes and goes without any sign."""
         while True:
-            await asyncio.sleep(_OUTSIDERS_PERIOD)
+            await beat(_OUTSIDERS_PERIOD)
             await self.refresh_enforcement(with_rules=self._state.clock() >= self._rules_due_at)
 
     async def find_restricted_by_user(self) -> set[str]:

@@ -18,6 +18,7 @@ import structlog
 
 from dnsproxy.kubernetes.agent.policies import is_about_ingress
 from dnsproxy.kubernetes.api.client import ApiError
+from dnsproxy.util.beat import beat
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -105,7 +106,7 @@ class Conditions:
     async def run(self, client: Client) -> None:
         """Write until cancelled."""
         while True:
-            await asyncio.sleep(PERIOD)
+            await beat(PERIOD)
             if self._cluster.synced:
                 await self.write(client, time.monotonic())
 

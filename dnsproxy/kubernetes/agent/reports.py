@@ -15,6 +15,7 @@ from dnsproxy.kubernetes.api.events import Recorder, Reference
 from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.util import resolver_file
+from dnsproxy.util.beat import beat
 from dnsproxy.wire import names, search_list
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ class Reporter:
     async def run(self) -> None:
         """Report until cancelled."""
         while True:
-            await asyncio.sleep(PERIOD)
+            await beat(PERIOD)
             if self._cluster.synced:
                 self.report_policies(time.monotonic())
                 self.report_closed(time.monotonic())

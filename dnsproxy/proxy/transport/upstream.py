@@ -42,6 +42,7 @@ from dnsproxy.proxy.transport.tcp import Frames, framed
 from dnsproxy.proxy.transport.udp import Datagrams
 from dnsproxy.proxy.upstream.servers import HTTP_CAPACITY, Channel
 from dnsproxy.util import tls
+from dnsproxy.util.beat import until_beat
 from dnsproxy.wire.addresses import from_text
 
 if TYPE_CHECKING:
@@ -617,7 +618,7 @@ class Upstreams:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _tick(self) -> None:
-        self._timer = self._loop.call_later(MAINTAIN, self._tick)
+        self._timer = self._loop.call_later(until_beat(MAINTAIN), self._tick)
         self.maintain(self._loop.time())
 
     def _spawn(self, connect: Coroutine[None, None, None]) -> asyncio.Task[None]:
