@@ -22,10 +22,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from aged import ROUTER, Site, add_release_option, daemon_command, request
-from aged_model import OWN_RULES, TXT, A, name_of, query
+from aged_model import TXT, A, name_of, query
 from measure import Tree
 from page import print_table, table
-from width_model import PRIVATE, WideModel
+from width_model import PRIVATE, ShortFileModel, WideModel, mac_of
 
 from dnsproxy.admin.api import OPERATIONS
 from dnsproxy.errors import DnsproxyError
@@ -39,6 +39,7 @@ SHAPES = {
     "crowd": lambda size, **rest: WideModel(
         20 * size, devices=20 * size, aliases=10, patterns=5 * size, **rest
     ),
+    "files": lambda size, **rest: ShortFileModel(10 * size, **rest),
 }
 NOT_MEASURED = {"demo", "exec", "init", "uninstall", "controller"}  # These do not work on a running site.
 # In both lists, AUDITED stands for the audited device. The order matters where one row undoes another.
@@ -111,8 +112,24 @@ ROUTES = (
     f"POST {DOMAIN}/resume",
 )
 ALONE = "dyndns --once"  # It refuses to run beside the daemon.
-VERDICT = "import dnsproxy as d; d.Policies.from_files('policy').verdict('a.p1.t0.test', 443, endpoint=JOB)"
-VERDICT = VERDICT.replace("JOB", "d.Endpoint('job', labels={'team': 't0'})")
+# Programs that use the Python API. `serve` takes the daemon's place, with its settings and its state.
+PROGRAMS = {
+    "verdict": "assert dnsproxy.Policies.from_files('policy').verdict('a.p1.t0.test', 443, endpoint='e0')",
+    "serve, set_endpoints, reload": """
+async def main():
+    async with dnsproxy.serve("config.yaml") as proxy:
+        await proxy.set_endpoints([dnsproxy.Endpoint("job", addresses=["10.0.200.9"])])
+        await proxy.reload()
+asyncio.run(main())
+""",
+}
+# What the neighbour table says when machines come and go. The short files list the first MAC address.
+NEIGHBOURS = {
+    "a listed machine comes": f"replace 10.0.201.1 lladdr {mac_of(5)} nud permanent",
+    "it takes another device's address": f"replace 10.0.1.7 lladdr {mac_of(5)} nud permanent",
+    "it goes": "delete 10.0.1.7",
+    "an unlisted machine comes": "replace 10.0.201.2 lladdr 02:00:00:02:00:01 nud permanent",
+}
 # Only during these do the client's answers have new addresses, whose work would hide the row's own.
 EDITS = "reload", "allow"
 STREAM_SECONDS = 1.0  # for which `monitor` and its route run
@@ -139,14 +156,14 @@ class Meter:
         policy = {"directory": str(site.directory / "policy"), "private": PRIVATE}
         policy["saved"] = str(site.directory / "saved")
         (site.directory / "saved").mkdir()
-        firewall = {"firewall": {}} if model.has_own_sets else {}
+        firewall = model.own_settings if model.has_own_sets else {}
         daemon = daemon_command(site, last_release=last_release, policy=policy, **firewall)
         settings = f"DNSPROXY_CONFIG={site.directory}/config.yaml"
         self._python = ["env", f"--chdir={site.directory}", settings, *daemon[1:4]]
         self._daemon = daemon
         model.write(site.directory / "policy")
         if model.has_own_sets:
-            site.router.run("nft", "-f", "-", stdin=OWN_RULES)
+            site.router.run("nft", "-f", "-", stdin=model.own_rules)
 
     def rows(self, only: str) -> Iterator[tuple[str, Cost]]:
         """Yield the cost of the start, and of each row whose label matches a regular expression."""
@@ -154,13 +171,14 @@ class Meter:
         policy, new = self.site.directory / "policy", self.site.directory / "new"
         shutil.copytree(policy, new)
         # One team's edit revokes a pattern whose names its devices have learned.
-        (new / "t0.yaml").write_text((new / "t0.yaml").read_text().replace('"*.p0.t0.test", ', ""))
+        (new / "t0.yaml").write_text(re.sub(r'"\*.p0.t0.test[^"]*", ', "", (new / "t0.yaml").read_text()))
         files, lists = ({path.name: path.read_text() for path in new.glob(of)} for of in ("*.yaml", "*.txt"))
         (self.site.directory / "body").write_text(json.dumps({"files": files, "lists": lists}))
-        for label in filter(re.compile(only).search, (*COMMANDS, *all_routes(), "verdict", ALONE)):
+        labels = *COMMANDS, *all_routes(), *NEIGHBOURS, *PROGRAMS, ALONE
+        for label in filter(re.compile(only).search, labels):
             if label == "reload":
                 shutil.copy(new / "t0.yaml", policy)
-            elif label == ALONE:
+            elif label == ALONE or label.startswith("serve"):
                 self.site.process.terminate()
                 self.site.process.wait()
             yield label, self._measure(label)
@@ -177,8 +195,10 @@ class Meter:
 
     def _command(self, label: str) -> list[str]:
         text = label.replace("AUDITED", f"e{self._audited}")
-        if label == "verdict":
-            return [*self._python, "-c", VERDICT]
+        if label in PROGRAMS:
+            return [*self._python, "-c", f"import asyncio, dnsproxy\n{PROGRAMS[label]}"]
+        if label in NEIGHBOURS:
+            return ["ip", "neighbour", *NEIGHBOURS[label].split(), "dev", "lan"]
         if "/" not in text:
             return [*self._python, "-m", "dnsproxy", *shlex.split(text)]
         for word in re.findall(r"=([A-Z]+)", text):

@@ -11,20 +11,28 @@ import json
 import time
 from contextlib import closing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
-from aged_model import HOUR, Model
+from aged_model import HOUR, OWN_RULES, Model
 
 from dnsproxy.state.journal import Batch
 from dnsproxy.state.store import Store
 from dnsproxy.wire.names import from_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
 PRIVATE = ["172.16.0.0/12", "fd00::/8"]
 POLICIES, LINES = 6, 500
+SETS = ["4#inet#own#v4", "6#inet#own#v6"]
+TWINS = """table inet own {
+    set v4_ports { type ipv4_addr . inet_proto . inet_service; }
+    set v6_ports { type ipv6_addr . inet_proto . inet_service; }
+}
+insert rule inet own forward ip daddr . meta l4proto . th dport @v4_ports accept
+insert rule inet own forward ip6 daddr . meta l4proto . th dport @v6_ports accept
+"""
 
 
 @dataclass(frozen=True)
@@ -34,6 +42,8 @@ class WideModel(Model):
     devices: int = 10  # of a team
     aliases: int = 50  # that a device has learned
     patterns: int = 5  # that are written in each policy of a team
+    own_rules: ClassVar[str] = OWN_RULES
+    own_settings: ClassVar[dict[str, object]] = {"firewall": {}}  # beside those rules
 
     def documents(self) -> Iterator[dict[str, object]]:
         """Yield nothing, because `write` gives each team a file of its own."""
@@ -47,11 +57,7 @@ class WideModel(Model):
         (directory / "all.yaml").write_text(_yaml([shared, audit]))
         for team in range(self.endpoints // self.devices):
             (directory / f"t{team}.yaml").write_text(_yaml(list(self._team(team))))
-            for kind in "ab":
-                # A tenth of the lines are in the lists of all teams.
-                zones = ("common" if line % 10 == 0 else f"t{team}" for line in range(LINES))
-                lines = (f"*.{kind}{line}.{zone}.test\n" for line, zone in enumerate(zones))
-                (directory / f"t{team}{kind}.txt").write_text("".join(lines))
+            _write_lists(directory, team)
 
     def _team(self, team: int) -> Iterator[dict]:
         for number in range(team * self.devices, (team + 1) * self.devices):
@@ -65,12 +71,10 @@ class WideModel(Model):
             if number < 2:
                 allowed.append({"file": f"t{team}{'ab'[number]}.txt"})
             yield self._policy(f"t{team}-{number}", labels, allowed)
-        record = {"fqdn": f"t{team}.home.test", "ipAddress": "20.0.0.1", "password": {"env": "NO_PASSWORD"}}
-        domain = _document("Domain", f"t{team}", **record, endpoint="https://127.0.0.1:9/", checkDns=False)
-        yield domain | {"apiVersion": "dyndns.contrib.strato.com/v1alpha1"}
+        yield _domain(team)
 
     def _policy(self, name: str, labels: dict[str, str], allowed: list) -> dict:
-        sets = {"set": ["4#inet#own#v4", "6#inet#own#v6"]} if self.has_own_sets else {}
+        sets = {"set": SETS} if self.has_own_sets else {}
         return _document("EgressPolicy", name, endpointSelector=_selector(labels), **sets, allow=allowed)
 
     def store(self, directory: Path) -> None:
@@ -88,6 +92,66 @@ class WideModel(Model):
                 batch.tables["lookups"].rows[key, name] = [(key, name, now + HOUR, now, HOUR, addresses)]
         with closing(Store(directory)) as store:
             store.write(batch)
+
+
+@dataclass(frozen=True)
+class ShortFileModel(WideModel):
+    """The same teams in short files, with ports. Four files list each device.
+
+    These are its own, its team's, the inventory of all devices, and the block list of the network. Every
+    second device is listed by its MAC address too.
+    """
+
+    own_rules: ClassVar[str] = OWN_RULES + TWINS
+    own_settings: ClassVar[dict[str, object]] = {"firewall": {}, "sets": {"with_ports": SETS}}
+
+    def write(self, directory: Path) -> None:
+        """Write the policy directory."""
+        sets = {"set": SETS} if self.has_own_sets else {}
+
+        def write_file(name: str, devices: Iterable[int], allowed: list, **rest: str) -> None:
+            clients = [client for device in devices for client in self._clients(device)]
+            content = {"clients": clients, **sets, "allow": allowed, **rest}
+            (directory / f"{name}.yaml").write_text(json.dumps(content))
+
+        audited = self.devices - 1
+        restricted = [device for device in range(self.endpoints) if device != audited]
+        write_file(f"e{audited}", [audited], [], mode="audit")
+        write_file("all", restricted, ["*.sites.aged.test:443/TCP"])
+        for device in restricted:
+            write_file(f"e{device}", [device], [f"own.e{device}.test:8000-8003"])
+        for team in range(self.endpoints // self.devices):
+            zones = range(POLICIES + self.patterns)
+            allowed: list[object] = [f"*.p{zone}.t{team}.test:443/TCP" for zone in zones]
+            allowed += [{"file": f"t{team}{kind}.txt", "ports": ["443/TCP"]} for kind in "ab"]
+            write_file(f"t{team}", [each for each in restricted if each // self.devices == team], allowed)
+            _write_lists(directory, team)
+            (directory / f"domain{team}.yaml").write_text(_yaml([_domain(team)]))
+        (directory / "ads.txt").write_text("".join(f"ad{line}.test\n" for line in range(10 * LINES)))
+        network = {"clients": ["10.0.0.0/16"], "deny": [{"file": "ads.txt"}]}
+        (directory / "network.yaml").write_text(json.dumps(network))
+
+    def _clients(self, device: int) -> list[str]:
+        return [self.address(device), mac_of(device)] if device % 2 else [self.address(device)]
+
+
+def mac_of(device: int) -> str:
+    """Return the MAC address under which the short files list a device."""
+    return f"02:00:00:01:{device >> 8:02x}:{device & 255:02x}"
+
+
+def _write_lists(directory: Path, team: int) -> None:
+    for kind in "ab":
+        # A tenth of the lines are in the lists of all teams.
+        zones = ("common" if line % 10 == 0 else f"t{team}" for line in range(LINES))
+        lines = (f"*.{kind}{line}.{zone}.test\n" for line, zone in enumerate(zones))
+        (directory / f"t{team}{kind}.txt").write_text("".join(lines))
+
+
+def _domain(team: int) -> dict:
+    record = {"fqdn": f"t{team}.home.test", "ipAddress": "20.0.0.1", "password": {"env": "NO_PASSWORD"}}
+    domain = _document("Domain", f"t{team}", **record, endpoint="https://127.0.0.1:9/", checkDns=False)
+    return domain | {"apiVersion": "dyndns.contrib.strato.com/v1alpha1"}
 
 
 def _selector(labels: dict[str, str]) -> dict:
