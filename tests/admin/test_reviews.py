@@ -175,3 +175,23 @@ async def test_a_review_warns_if_the_packets_of_its_endpoint_go_around_the_polic
     site = Site(tmp_path)
     endpoint = replace(site.endpoint(), caveat=Caveat("is on a macvlan network", "use a bridge"))
     assert "default/ci is on a macvlan network" in (await reviews.open_review(site.state, endpoint)).warnings
+
+
+def test_learn_adds_nothing_to_the_file_of_a_former_namesake(tmp_path):
+    site = Site(tmp_path)
+    of_former = document(
+        "EgressPolicy", "learned-ci", endpointSelector={"matchLabels": {"app": "tv"}}, allow=[]
+    )
+    (site.folder / "learned_default_ci.yaml").write_text(of_former)
+    with pytest.raises(DnsproxyError, match="no longer selects default/ci"):
+        learn_rules(site.files.config, site.endpoint(), [Observation(("a.test.",), 1)])
+
+
+async def test_many_names_that_stay_unticked_leave_no_comments(tmp_path):
+    site = Site(tmp_path)
+    for number in range(101):
+        site.ask(f"n{number}.example.com", peer=("10.1.0.5", 40_000))
+    review = await site.open()
+    assert [(offer.subject, offer.ticked) for offer in review.entries][2:] == [("*.example.com", False)]
+    await site.enforce_review(review, [0, 1])
+    assert "example.com" not in site.file.read_text()

@@ -21,12 +21,17 @@ if TYPE_CHECKING:
 MARK: Final = "# left out: "
 
 
-def marked(text: str, subjects: Iterable[str], *, taken_back: Iterable[str] = ()) -> str:
-    """Return the text of a policy file with a comment for each subject, and none for those `taken_back`."""
-    comments = [MARK + subject for subject in dict.fromkeys(subjects)]
-    outdated = {*comments, *(MARK + subject for subject in taken_back)}
-    lines = [line for line in text.removesuffix("\n").split("\n") if line.strip() not in outdated]
-    return "\n".join([*lines, *comments, ""])
+def marked(text: str, subjects: Iterable[str]) -> str:
+    """Return the text of a policy file with a comment for each subject at its end."""
+    subjects = dict.fromkeys(subjects)
+    rest = unmarked(text, subjects).removesuffix("\n")
+    return "\n".join([rest, *(MARK + subject for subject in subjects), ""])
+
+
+def unmarked(text: str, subjects: Iterable[str]) -> str:
+    """Return the text of a policy file without the comments of some subjects, which are allowed now."""
+    comments = {MARK + subject for subject in subjects}
+    return "\n".join(line for line in text.split("\n") if line.strip() not in comments)
 
 
 def places(texts: Mapping[str, str], policy: Policy, endpoint: Endpoint) -> dict[str, str]:

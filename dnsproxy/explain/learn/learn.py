@@ -214,6 +214,15 @@ def lines_for(
     return lines, reasons
 
 
+def numerous_entries(found: Iterable[Need], reasons: Mapping[str, str]) -> list[tuple[Proposal, str]]:
+    """Return entries for the needs that `lines_for` has doubted only because of their number.
+
+    A person who reads them can tell a content network from a leak. Patterns keep that list short.
+    """
+    lines = fold(need for need in found if need.subject in reasons and not doubts([need]))
+    return entries(lines, remark=lambda subjects: f"; {reasons[subjects[0]]}")
+
+
 def possible_wildcards(lines: Lines) -> Counter[str]:
     """Return the patterns that could replace some lines, each with the number of names."""
     single = (need for (subject, _), behind in lines.items() if "*" not in subject for need in behind)

@@ -12,6 +12,7 @@ from dnsproxy.dyndns import documents
 from dnsproxy.explain.entries import homes, left_out, saving, server_names
 from dnsproxy.explain.entries.homes import Home
 from dnsproxy.explain.entries.proposal import (
+    GUESSED_PORT,
     Blocked,
     NoProposal,
     address_warnings,
@@ -260,10 +261,7 @@ class _Steps:
         """Return the change that saves the entries, and the review that offers them if one is asked for."""
         endpoint, texts, entries, sets = self.endpoint, self.texts, chosen.entries, self.sets.names
         if (path := self.review_path) is not None:
-            subjects = [proposal.subject for proposal in chosen.proposals]
-            places = {each: left_out.allowing_place(each, self.policy, endpoint) for each in subjects}
-            before = texts.get(str(path))
-            review = Review(endpoint, entries, sets, path, before, self.omitted, places, self.is_timed)
+            review = self._review(chosen, path)
             return review.change(range(len(entries))), review
         folder = self.settings.policy.directory
         if entries and self.edits_policy:
@@ -275,6 +273,28 @@ class _Steps:
             return saving.Change(path, texts.get(str(path)), text), None
         return None, None
 
+    def _review(self, chosen: _ChosenEntries, path: Path) -> Review:
+        """Return the entries for a person to choose from. Those that `learn` would not write come last."""
+        numerous = learn.numerous_entries(chosen.wanted, chosen.doubted)
+        entries = [*chosen.entries, *numerous]
+        numerous_subjects = {proposal.subject for proposal, _ in numerous}
+        # A device can get any name to lead to a private address, so a mere lookup must not open one.
+        guessed = {proposal.subject for proposal in chosen.proposals if proposal.remark == GUESSED_PORT}
+        return Review(
+            endpoint=self.endpoint,
+            entries=entries,
+            sets=self.sets.names,
+            path=path,
+            before=self.texts.get(str(path)),
+            unticked={*self.omitted, *guessed, *numerous_subjects},
+            numerous=numerous_subjects,
+            allowed_at={
+                proposal.subject: left_out.allowing_place(proposal.subject, self.policy, self.endpoint)
+                for proposal, _ in entries
+            },
+            is_timed=self.is_timed,
+        )
+
     def policy_after(self, change: saving.Change | None) -> Policy:
         """Return the rules that a change leads to. Raises if it must not be made."""
         if change is None:
@@ -282,6 +302,8 @@ class _Steps:
         policy = saving.load(self.settings, {**self.texts, str(change.path): change.after}, (), self.parsed)
         if self.edits_policy:
             saving.check_change(change, self.with_running, policy, self.endpoint)
+        elif self.home is Home.FILE and change.before is not None:
+            saving.require_selected(change, policy, self.endpoint)
         return policy
 
     def warnings(

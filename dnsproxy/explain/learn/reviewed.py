@@ -26,18 +26,19 @@ class Review:
     sets: Sequence[str]
     path: Path
     before: str | None
-    omitted: Container[str]  # the names and addresses that the user has unticked or removed earlier
+    unticked: Container[str]  # the subjects that the user has left out before, and those without evidence
+    numerous: Container[str]  # those of them that `learn` would not add anyway, since they are so many
     allowed_at: Mapping[str, str | None]  # for each subject, the rule that allows its name already
     is_timed: bool = False  # The entries are from a timed audit, and not from audit mode.
 
     def change(self, ticked: Container[int]) -> Change:
         """Return the change that enforces the entries with these numbers. The others become comments."""
-        chosen, unticked = [], []
+        chosen, omitted = [], []
         for number, (proposal, reason) in enumerate(self.entries):
             if number in ticked:
                 chosen.append((proposal, reason))
-            else:
-                unticked.append(proposal.subject)
+            elif proposal.subject not in self.numerous:
+                omitted.append(proposal.subject)
         is_pod = homes.home_of(self.endpoint) is homes.Home.CLUSTER
         head = (
             "" if is_pod else homes.allowed_head(self.endpoint, audit=False, sets=self.sets, kind="reviewed")
@@ -45,5 +46,4 @@ class Review:
         text = homes.as_learned_policy(self.endpoint, chosen, self.path, head=head, sets=self.sets)
         if self.before is not None:  # The user may have gone back to audit mode since the last review.
             text = yamledit.set_word(text, -1, homes.MODE_PATH, "enforce")
-        text = left_out.marked(text, unticked, taken_back=(proposal.subject for proposal, _ in chosen))
-        return Change(self.path, self.before, text)
+        return Change(self.path, self.before, left_out.marked(text, omitted))

@@ -3,7 +3,8 @@
 import pytest
 from helpers.router.home import document, native
 
-from dnsproxy.explain.entries import left_out
+from dnsproxy.explain.entries import left_out, saving
+from dnsproxy.explain.entries.proposal import Proposal
 from dnsproxy.rules.loading import load
 
 CI = document("Endpoint", "ci", addresses=["10.1.0.5"])
@@ -11,7 +12,7 @@ CI = document("Endpoint", "ci", addresses=["10.1.0.5"])
 
 def test_a_subject_has_one_comment_until_it_is_taken_back():
     text = left_out.marked("# mine\n", ["a.test", "b.test"])
-    assert left_out.marked(text, ["a.test"], taken_back=["b.test"]) == "# mine\n# left out: a.test\n"
+    assert left_out.marked(left_out.unmarked(text, ["b.test"]), ["a.test"]) == "# mine\n# left out: a.test\n"
 
 
 @pytest.mark.parametrize(
@@ -24,3 +25,10 @@ def test_a_change_that_allows_a_left_out_name_says_so(before, after, is_told):
     _, new = load([("ci.yaml", CI + native("ci", *after))])
     told = list(left_out.brought_back(texts, old, new, table.named("ci")))
     assert told == ["this allows a.test, which was left out in ci.yaml"] * is_told
+
+
+def test_a_saved_entry_takes_the_comment_of_its_name_away(tmp_path):
+    texts = {"ci.yaml": left_out.marked(CI + native("ci", "c.test"), ["a.test", "b.test"])}
+    table, policy = load(list(texts.items()))
+    change = saving.change_for([(Proposal(subject="a.test"), "")], texts, policy, table.named("ci"), tmp_path)
+    assert left_out.places({"ci.yaml": change.after}, policy, table.named("ci")) == {"b.test": "ci.yaml"}

@@ -373,12 +373,14 @@ def test_a_denied_network_stays_refused_beside_a_learned_address(job, tmp_path):
     assert not allows(*enforced(text + DENIAL), *job.needs)
 
 
-def test_an_endpoint_without_labels_is_told_to_get_one(job, tmp_path):
+def test_an_endpoint_without_labels_is_selected_by_its_name(job, tmp_path):
     job.use("a.example.com", WEB)
     lines, _ = lines_for(job.needs, job.policy, job.endpoint())
-    job.swap(AUDIT.replace(", labels: {app: ci}", ""))
-    with pytest.raises(DocumentError, match="has no labels, and a policy selects by labels"):
-        document(job.endpoint(), lines, place(tmp_path, job.endpoint()))
+    unlabelled = AUDIT.replace(", labels: {app: ci}", "")
+    job.swap(unlabelled)
+    job.swap(f"{unlabelled}---\n{document(job.endpoint(), lines, place(tmp_path, job.endpoint()))}")
+    assert job.policy.restricts(job.endpoint())
+    assert allows(job.policy, job.endpoint(), *job.needs)
 
 
 def test_a_file_that_cannot_be_written_is_named(tmp_path):
