@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import dataclass
 from heapq import nlargest
+from itertools import filterfalse
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 from dnsproxy.admin.seen import outcome
@@ -112,9 +113,10 @@ def _sightings(state: State, key: str) -> Iterator[_Sighting]:
             yield _Sighting(name, (connection.address,), outcome(connection), connection.last)
     if place is None:
         return
-    for name in place.cache.walk():
+    inherited = record.inherited.of(key)  # Other devices may have asked for these.
+    for name in filterfalse(inherited.__contains__, place.cache.walk()):
         for _, lookup, leased in place.cache.records_of(name):
             yield _Sighting(name, leased, "lookup", lookup.looked_up)
     for zombie in place.zombies:
-        for name in list(zombie.names):
+        for name in filterfalse(inherited.__contains__, list(zombie.names)):
             yield _Sighting(name, (zombie.address,), "kept", zombie.last_sign)

@@ -24,7 +24,8 @@ class EndpointRow(Row):
 
     `caveat` tells why the policy of a container, a unit or a user does not decide about its packets. An
     `audited` one is in audit mode: what its rules do not allow is recorded, and passes. A container has a
-    `workload-id`, which it shares with its replicas and successors.
+    `workload-id`, which it shares with its replicas and successors. Of its `names`, the `inherited` ones
+    have come from its clients' former endpoint, where other devices may have asked for them.
     """
 
     endpoint_id: str
@@ -44,6 +45,8 @@ class EndpointRow(Row):
     units: list[str] = field(default_factory=list, kw_only=True)
     users: list[str] = field(default_factory=list, kw_only=True)
     files: list[str] = field(default_factory=list, kw_only=True)  # the names of the short files that it gets
+    inherited: int = field(default=0, kw_only=True)
+    neighbours: list[str] = field(default_factory=list, kw_only=True)  # the IP addresses of its MAC addresses
 
 
 @dataclass
@@ -89,6 +92,7 @@ def row(state: State, each: Endpoint) -> EndpointRow:
     caveat = caveat_of(state, each)
     goes_around = each.caveat is not None and each.caveat.gap
     prefixes = () if each.is_local else each.prefixes
+    inherited = state.exchange.seen.inherited.of(each.key)
     return EndpointRow(
         endpoint_id=each.key,
         labels=dict(each.labels),
@@ -107,4 +111,6 @@ def row(state: State, each: Endpoint) -> EndpointRow:
         units=list(each.units),
         users=[user.name for user in each.users],
         files=sorted(statement.name for statement in state.plan.policy.selecting(each) if statement.clients),
+        inherited=sum(name in inherited for name in cache.walk()) if cache and inherited else 0,
+        neighbours=state.neighbours_of(each),
     )

@@ -11,7 +11,7 @@ from dnsproxy.cache.stages import Stage, stay_of
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
     from dnsproxy.cache.leases import Record
     from dnsproxy.cache.passes import Zombie
@@ -73,6 +73,7 @@ class Filter:
     cidr: Network | None = None
     busy: bool = True
     with_followed: bool = True  # whether the leases of followed names count
+    hidden_names: Collection[bytes] = ()
 
     def leased_name(self, state: State, key: str, name: bytes) -> bool:
         """Tell whether an endpoint's leases of a wire name are listed."""
@@ -85,6 +86,8 @@ class Filter:
 
     def name(self, name: bytes) -> bool:
         """Tell whether a wire name is listed. `*` lists every name, also one that no selector can match."""
+        if name in self.hidden_names:
+            return False
         return self.pattern is None or self.pattern.everything or self.pattern.matches(name)
 
     def address(self, address: bytes) -> bool:

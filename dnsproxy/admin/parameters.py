@@ -148,7 +148,9 @@ class OfWhy(Parameters):
 class OfDraft(Parameters):
     """A rule to make."""
 
-    target: Annotated[str, Field(max_length=2048, description="a name or an address, with a port or without")]
+    target: Annotated[
+        str, Field(max_length=2048, description="a name or an address, perhaps with a port or a range")
+    ]
     endpoint: _Client
     entry: _ShownEntry = None
     advised: Annotated[
@@ -260,6 +262,10 @@ class OfLookups(OfEndpoint):
         Literal["lookup", "connection", "global"],
         Field(description="leases, connections after the lease, or the names of all endpoints together"),
     ] | None = None  # fmt: skip
+    inherited: Annotated[
+        Literal["true", "false"],
+        Field(description="with `endpoint`: also the names that it has only from its former one"),
+    ] = "true"
 
 
 class OfClean(OfEndpoint):

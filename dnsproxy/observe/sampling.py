@@ -77,7 +77,7 @@ class SampledExchange(Exchange):
             name, end = message.read_query(wire, client.view.verdicts)
         except FormError:
             return None
-        verdict = client.view.verdict(name)
+        verdict = self.denied_targets.verdict(client.view, name)  # Its CNAME may lead to a denied name.
         if not verdict.allowed:
             _, verdict = self._apply_exceptions(client.view, name, message.qtype(wire, end), verdict, now)
         return name, not (verdict.allowed or verdict.audited)

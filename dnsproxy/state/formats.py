@@ -21,6 +21,7 @@ VERSIONS: Final = {
     "grant-holders": 1,
     "grants": 1,
     "history": 1,
+    "inherited": 1,
     "list-ages": 1,
     "preload": 1,
     "renewal": 1,

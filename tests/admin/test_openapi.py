@@ -37,6 +37,7 @@ def test_a_parameter_that_may_be_left_out_is_never_null():
         ("query", "matchpattern"),
         ("query", "cidr"),
         ("query", "source"),
+        ("query", "inherited"),
     }
     assert found["query", "source"]["schema"]["enum"] == ["lookup", "connection", "global"]
     assert found["query", "source"]["required"] is False

@@ -8,6 +8,7 @@ from helpers.engine.resolver_world import DOCUMENTS, FIRST, HOUR, SECOND, WWW, I
 from helpers.router.home import document, native
 
 from dnsproxy.daemon.moves import STEP, keeping_addresses
+from dnsproxy.proxy.records.audit import record_keys
 from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.wire import addresses, names
 
@@ -177,3 +178,29 @@ def test_a_second_move_during_the_copy_passes_all_names_on():
     reload(world, DOCUMENTS + WILDCARD)
     list(steps)
     assert set(world.caches.of("default/ci").walk()) == set(MANY_NAMES)
+
+
+@pytest.mark.parametrize(
+    ("clients", "is_own"), [("192.0.2.10", True), ("192.0.2.0/28", False), ("192.0.2.10, 192.0.2.11", False)]
+)
+def test_a_name_counts_as_the_own_one_of_an_heir_only_if_no_other_client_can_have_asked(clients, is_own):
+    world, name = Idle(), names.from_text(NAME)
+    reload(world, DOCUMENTS.replace("192.0.2.10", clients) + WWW)
+    world.look_up(NAME)
+    reload(world)
+    assert has(world)
+    assert (name not in world.exchange.seen.inherited.of("default/heir")) == is_own
+
+
+@pytest.mark.parametrize(
+    ("clients", "stays"), [("192.0.2.10, 192.0.2.11", True), ("192.0.2.0/28", True), ("192.0.2.11", False)]
+)
+def test_all_records_of_an_endpoint_end_with_its_last_client(clients, stays):
+    world = Idle()
+    seen = world.exchange.seen
+    keys = record_keys(seen, "default/ci")
+    for key in *keys, "default/other":
+        seen.connection(key, (addresses.from_text(FIRST), 6, 443), (), world.now, audited=True)
+    reload(world, DOCUMENTS.replace("192.0.2.10", clients) + WWW)
+    assert {bool(seen.connections(key)) for key in keys} == {stays}
+    assert seen.connections("default/other")
