@@ -25,6 +25,7 @@ FILE: Final = Path(__file__).with_name("page.html")
 PARTS: Final = Path(__file__).with_name("dashboard")
 SCRIPTS: Final = (
     "common.js",
+    "steady.js",
     "overview.js",
     "lookups.js",
     "endpoints.js",

@@ -342,7 +342,7 @@ def test_a_client_of_a_wide_endpoint_gets_its_own_and_charts_have_a_past(gateway
         page.locator("#clients li").filter(has_text="10.2.0.5").wait_for()
         page.get_by_label("Find").fill("10.1.0.5")
         (row,) = page.locator("#clients li").all()
-        assert re.search(f"{mac} · everybody · .*www.shut.test$", row.text_content())
+        assert re.search(f"{mac} · everybody.* · www.shut.test$", row.text_content())
         row.get_by_role("button").click()
         page.get_by_label("Name of the endpoint").fill("everybody")
         page.get_by_text("the name everybody is taken").wait_for()
@@ -491,6 +491,7 @@ def test_one_lookup_is_one_line_and_the_totals_survive_a_take_over_and_a_restart
         live = ["www.shut.test.au", "www.open.test", "nas.lan", "www.shut.test.au", "www.shut.test"]
         assert page.locator("#passing .name").all_text_contents() == live
         refused = ["ads.shut.test", "nas.lan", "www.shut.test", "www.shut.test.au"]
+        refusal(page, "nas.lan").wait_for()
         assert sorted(page.locator("#refused .name").all_text_contents()) == refused
         assert refusal(page, "also as www.shut.test.lan, www.shut.test.corp.example").count() == 1
         assert page.context.faults == []

@@ -4,132 +4,39 @@ from __future__ import annotations
 
 import re
 import signal
-from contextlib import contextmanager
 
 import pytest
-import yaml
 from helpers.engine.tls_hello import hello
 from helpers.patience import PATIENCE, wait_for
-from helpers.router.browser import chromium, log_in
-from helpers.router.home import connects, document
-from helpers.router.sites import ENDPOINTS, POLICY, mac_of, open_connection, site
+from helpers.router.dashboard import (
+    AUDIT,
+    CDN,
+    DESKTOP,
+    GUESTS,
+    OTHER,
+    PRIVATE,
+    WWW,
+    dashboard,
+    middle,
+    policy,
+    router_with_browser,
+)
+from helpers.router.home import connects
+from helpers.router.sites import ENDPOINTS, POLICY, mac_of, open_connection
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
-
-WWW, OTHER, CDN, PRIVATE = "198.51.100.1", "198.51.100.2", "198.51.100.3", "192.168.77.7"
-ZONES = {
-    "open.test": f"* A {WWW}",
-    "shut.test": f"* A {OTHER}\nnas A {PRIVATE}\nshop CNAME cdn\ncdn A {CDN}",
-}
-PHONE = {"viewport": {"width": 390, "height": 844}, "has_touch": True, "is_mobile": True}
-DESKTOP = {"viewport": {"width": 1280, "height": 800}}
-GUESTS = document("Endpoint", "guests", addresses=["10.1.0.0/24"])
-
-
-def policy(name="rules", app="test", **spec):
-    return document("EgressPolicy", name, endpointSelector={"matchLabels": {"app": app}}, **spec)
-
-
-AUDIT = policy(mode="audit", allow=[])
-
-
-class Dashboard:
-    """A router without `policy.saved`, as in the demo. Each test gets a new daemon and a new tab."""
-
-    def __init__(self, made, browser):
-        self.site, self.browser, self.page = made, browser, None
-
-    def start(self, rules=POLICY, endpoints=ENDPOINTS, **settings):
-        base = {"firewall": {"inside": ["client", "other"]}, "state": {"directory": None}}
-        self.site.write(rules, admin={"leases": ["leases"]}, **base | settings)
-        (self.site.policies / "endpoints.yaml").write_text(endpoints)
-        self.site.log = self.site.directory / f"dnsproxy-{len(self.site.router.processes)}.log"
-        self.site.start()
-
-    def open(self, screen=PHONE):
-        self.page = log_in(self.site, self.browser, **screen)
-        return self.page
-
-    def stop(self):
-        if self.page:
-            self.page.context.close()
-        if self.site.proxy.poll() is None:
-            self.site.stop()
-        self.site.router.run("nft", "flush", "ruleset")
-        for file in self.site.policies.iterdir():
-            file.unlink()
-
-    def ask(self, *names):
-        """Return the addresses that the client gets for some names."""
-        words = self.site.client.run("dig", "@10.1.0.1", "+short", "+tries=1", "+time=10", *names).stdout
-        return [word for word in words.split() if not word.endswith(".")]
-
-    def reaches(self, name, port=443):
-        return any(connects(self.site.client, address, port) for address in self.ask(name))
-
-    def saved(self, kind):
-        """Return the entries of `allow` in the one file of a kind."""
-        (file,) = self.site.policies.glob(f"{kind}_*")
-        return yaml.safe_load(file.read_text())["spec"]["allow"]
-
-    def granted(self):
-        return [grant["name"] for grant in self.site.admin("GET", "/v1/grants")]
-
-    def row(self, section, text):
-        return self.page.locator(f"#{section} li").filter(has_text=text)
-
-    def button(self, section, text, label):
-        return self.row(section, text).get_by_role("button", name=label)
-
-    def act(self, *labels):
-        for label in labels:
-            self.page.locator("#dialog").get_by_role("button", name=label, exact=True).click()
-
-    def act_and_close(self, *labels):
-        self.act(*labels)
-        self.page.locator("#dialog").wait_for(state="hidden")
-
-    def enforce(self):
-        self.act("Enforce")
-        self.page.get_by_text("Its policy allows only").wait_for()
-
-    def requests_so_far(self):
-        """Wait until the daemon has handled what the page has sent."""
-        self.page.evaluate("getLists().then(share)")
 
 
 @pytest.fixture(scope="module")
 def shared():
-    with site() as made, chromium(made) as browser:
-        made.nsd(ZONES)
-        made.router.route(f"{PRIVATE}/32", "192.0.2.53")
-        made.world.run("ip", "route", "add", "local", PRIVATE, "dev", "lo")
-        (made.directory / "leases").write_text("0 * 10.1.0.5 kitchen *\n")
-        with made.serve(), made.serve(8883):
-            yield made, browser
+    with router_with_browser() as parts:
+        yield parts
 
 
 @pytest.fixture
 def board(shared):
-    made = Dashboard(*shared)
-    yield made
-    faults = made.page.context.faults if made.page else []
-    made.stop()
-    assert faults == []
-
-
-def middle(locator):
-    box = locator.bounding_box()
-    return box["x"] + box["width"] / 2, box["y"] + box["height"] / 2
-
-
-@contextmanager
-def within_a_moment(page):
-    """Stop the time of the page's animations, so that a slow machine does not make a quick finger slow."""
-    session = page.context.new_cdp_session(page)
-    session.send("Animation.setPlaybackRate", {"playbackRate": 0})
-    yield
-    session.send("Animation.setPlaybackRate", {"playbackRate": 1})
+    with dashboard(*shared) as made:
+        yield made
 
 
 # -- taps ---------------------------------------------------------------------------------------------------
@@ -138,59 +45,31 @@ def within_a_moment(page):
 def test_a_second_tap_grants_no_other_name(board):
     board.start()
     board.ask("a.shut.test", "b.shut.test")
-    # The line of the totals must not come between the taps, since it moves all rows away from the finger.
-    wait_for(lambda: board.site.admin("GET", "/v1/totals")["queries"], "the totals")
-    page = board.open()
-    page.locator("#totals").wait_for()
-    allow = board.button("refused", "b.shut.test", "Allow")
-    allow.tap(trial=True)
-    place = middle(allow)
-    with within_a_moment(page):
-        page.touchscreen.tap(*place)
-        board.row("grants", "b.shut.test").wait_for()
-        page.touchscreen.tap(*place)
-        board.requests_so_far()
-    assert board.granted() == ["b.shut.test"]
-    assert (board.reaches("a.shut.test"), board.reaches("b.shut.test")) == (False, True)
+    page = board.open(refreshes=False)
+    place = middle(board.button("refused", "b.shut.test", "Allow"))
+    page.touchscreen.tap(*place)
+    page.locator("#refused [data-ended=true]").wait_for()
+    (grant,) = board.site.admin("GET", "/v1/grants")
+    page.touchscreen.tap(*place)
+    board.requests_so_far()
+    assert [each["number"] for each in board.site.admin("GET", "/v1/grants")] == [grant["number"]]
+    assert (board.who_reaches("a.shut.test"), board.who_reaches("b.shut.test")) == ([], ["client"])
 
 
-def test_a_tap_on_the_notice_only_dismisses_it(board):
+def test_a_double_click_on_the_notice_only_dismisses_it(board):
     board.start()
     board.ask(*(f"n{number}.shut.test" for number in range(8)))
-    page = board.open()
+    page = board.open(refreshes=False)
     board.button("refused", "n7.shut.test", "Allow").tap()
     notice = page.locator("#notice").filter(has_text="n7.shut.test")
     notice.wait_for()
     covered, (_, height) = board.button("refused", "n4.shut.test", "Allow"), middle(notice)
     page.set_viewport_size({"width": 390, "height": round(844 + middle(covered)[1] - height)})
-    with within_a_moment(page):
-        for _ in "on the notice", "on what it has covered":
-            page.touchscreen.tap(*middle(covered))
-            board.requests_so_far()
-        assert board.granted() == ["n7.shut.test"]
-        assert not notice.is_visible()
+    page.mouse.dblclick(*middle(covered))
+    board.requests_so_far()
+    assert board.granted() == ["n7.shut.test"]
+    assert not notice.is_visible()
     assert not board.reaches("n4.shut.test")
-
-
-@pytest.mark.parametrize(
-    "screen", [PHONE, pytest.param(DESKTOP, marks=pytest.mark.deep)], ids=["finger", "mouse"]
-)
-def test_a_row_that_has_just_come_cannot_be_hit(board, screen):
-    board.start()
-    board.ask("meant.shut.test")
-    page = board.open(screen)
-    meant = board.button("refused", "meant.shut.test", "Allow")
-    meant.wait_for()
-    place, hit = middle(meant), page.touchscreen.tap if screen is PHONE else page.mouse.click
-    with within_a_moment(page):
-        board.ask("ads.shut.test")
-        board.row("refused", "ads.shut.test").wait_for()
-        hit(*place)
-        board.requests_so_far()
-    assert board.granted() == []
-    meant.click()
-    board.row("grants", "meant.shut.test").wait_for()
-    assert (board.reaches("ads.shut.test"), board.reaches("meant.shut.test")) == (False, True)
 
 
 @pytest.mark.deep
@@ -337,34 +216,6 @@ def test_a_device_keeps_the_denials_of_its_network_and_returns_to_it(board):
     assert (board.reaches("www.shut.test"), board.reaches("new.open.test")) == (False, True)
 
 
-def test_the_page_says_that_no_audit_starts_in_a_network_that_a_short_file_restricts(board):
-    board.start("clients: [10.1.0.0/24]\nallow: ['*.open.test:443']\n", GUESTS)
-    assert board.reaches("www.open.test")
-    page = board.open()
-    board.button("clients", "kitchen", "Make an endpoint").tap()
-    page.get_by_text("No audit starts, because").wait_for()
-    page.locator("#name").press("Enter")
-    page.get_by_text("is in effect").wait_for()
-    assert (board.reaches("www.open.test"), board.reaches("www.shut.test")) == (True, False)
-
-
-@pytest.mark.deep
-def test_a_device_gets_no_endpoint_that_would_lose_a_block_list(board):
-    (board.site.policies / "ads.txt").write_text("ads.shut.test\n")
-    board.start(policy(app="guests", deny=[{"file": "ads.txt"}]), GUESTS)
-    assert board.ask("ads.shut.test") == []
-    page = board.open()
-    board.button("clients", "kitchen", "Make an endpoint").tap()
-    page.get_by_text("would lose the denials").wait_for()
-    assert not page.locator("#act").is_visible()
-
-    (board.site.policies / "policy.yaml").write_text("clients: [10.1.0.0/24]\ndeny: [{file: ads.txt}]\n")
-    board.site.admin("POST", "/v1/reload")
-    page.locator("#name").press("Enter")
-    board.row("audited", "kitchen").wait_for()
-    assert (board.ask("ads.shut.test"), board.reaches("www.shut.test")) == ([], True)
-
-
 @pytest.mark.parametrize("order", [1, pytest.param(-1, marks=pytest.mark.deep)])
 def test_a_review_lists_a_cname_target_and_says_what_keeps_it_open(board, order):
     board.start(AUDIT)
@@ -396,7 +247,7 @@ def test_a_review_opens_a_private_address(board, audit):
     board.ask("nas.shut.test", "`odd`.shut.test")
     board.button("audited", "client", "Review").tap()
     page.locator("#notes").get_by_text(r"\`odd\`.shut.test").wait_for()
-    page.get_by_text("port 443 is a guess").wait_for()
+    page.get_by_role("checkbox", name="port 443 is a guess").check()
     board.enforce()
     assert board.saved("reviewed") == [{"name": "nas.shut.test", "ports": [443], "cidrs": [PRIVATE]}]
     assert (board.reaches("nas.shut.test"), board.reaches("nas.shut.test", 8883)) == (True, False)
@@ -474,6 +325,7 @@ def test_each_refusal_has_its_row_its_count_and_its_explanation(board):
     board.ask("api.", "api.github.com", "api.stripe.com", r"my\032tv.shut.test", long_name)
     live = board.row("passing", long_name).locator(".name")
     assert live.evaluate("name => name.scrollWidth <= name.clientWidth"), "the name is cut off"
+    board.row("refused", long_name).wait_for()
     assert {"api.github.com", "api.stripe.com"} <= set(page.locator("#refused .name").all_text_contents())
 
     why = board.button("refused", "032tv", "Why?")
@@ -499,19 +351,25 @@ def test_the_header_keeps_the_spelling_of_settings_and_commands(board):
     assert "`" not in page.locator("header").text_content()
 
 
-def test_the_page_tells_of_a_daemon_that_hangs_or_is_down(board):
+def test_the_buttons_are_off_while_the_daemon_hangs_or_is_down(board):
     board.start()
     board.ask("www.shut.test")
-    page = board.open()
-    board.button("refused", "www.shut.test", "Make a rule").tap()
-    page.locator("#port").wait_for()
+    page = board.open(refreshes=False)
+    allow = board.button("refused", "www.shut.test", "Allow")
+    place = middle(allow)
     board.site.proxy.send_signal(signal.SIGSTOP)
     try:
         page.locator("#word").get_by_text("not connected").wait_for(timeout=15_000)
+        assert "the buttons do not work" in page.locator("#notice").text_content()
+        assert (allow.is_enabled(), middle(allow)) == (False, place)
+        page.touchscreen.tap(*place)
     finally:
         board.site.proxy.send_signal(signal.SIGCONT)
     page.locator("#word").get_by_text("enforcing").wait_for()
+    board.button("refused", "www.shut.test", "Make a rule").tap()
+    page.locator("#port").wait_for()
+    assert (board.granted(), board.who_reaches("www.shut.test")) == ([], [])
+
     board.site.stop()
-    board.act("Save")
     page.get_by_role("alert").filter(has_text="The daemon does not answer").wait_for()
-    assert not list(board.site.policies.glob("saved_*"))
+    assert not page.locator("#act").is_enabled()

@@ -11,11 +11,12 @@ function newTurn() {
 function closeDialog() {
   newTurn();
   $("dialog").close();
-  guardAll();
 }
 
-function setBusy(isBusy) {
-  for (const control of $("dialog").querySelectorAll("#act, #actions button, #name, #port, #filter")) control.disabled = isBusy;
+function setBusy(busy) {
+  isBusy = busy;
+  for (const id of ["name", "port", "filter"]) $(id).readOnly = busy;
+  markButtons();
 }
 
 // Run the action of a button. It returns true if the dialog has new content and stays open.
@@ -33,6 +34,20 @@ async function runAction(action) {
   }
 }
 
+let mainAction = null;
+let drafting = null;  // the promise of the draft for what the user has typed last
+
+// The user may press the main button before the draft for the last key has come. The press is then for that draft.
+async function pressMainButton() {
+  const own = turn;
+  await drafting;
+  if (own === turn && !$("act").hidden) runAction(mainAction);
+}
+
+function redraftOnInput(field, redraft) {
+  field.oninput = () => { drafting = redraft(); };
+}
+
 const VIEWS = ["naming", "porting", "rules", "review"];
 
 // `act` and `done` are the label and the action of the main button, and `actions` has such pairs for further buttons.
@@ -48,7 +63,7 @@ function openDialog({about, answer, lead = "", notes = [], advice = "", details 
   $("evidence").replaceChildren(...details.map(evidenceLine));
   $("document").hidden = !text;
   $("act").hidden = !act;
-  $("act").onclick = () => runAction(done);
+  mainAction = done;
   $("actions").replaceChildren(...actions.map(([textContent, action]) =>
     Object.assign(document.createElement("button"), {textContent, onclick: () => runAction(action)})));
   for (const id of VIEWS) $(id).hidden = id !== view;
@@ -58,7 +73,6 @@ function openDialog({about, answer, lead = "", notes = [], advice = "", details 
   if (!$("dialog").open) $("dialog").showModal();
   // The button that was clicked is gone, or means something else now.
   if (!document.activeElement.matches(":not([hidden]) > :is(#name, #port)")) $("close").focus();
-  guard($("dialog"));
   $("dialog").scrollTop = 0;
   return true;
 }
@@ -78,8 +92,8 @@ async function copy(text, instruction) {
 const nameOf = ({name, shown, names = []}) => (name ? [name] : shown === undefined ? names : [shown]).find(each => /^[-\w.]+$/.test(each));
 
 // Allow what was refused: the name, on the port of the connection if it was one.
-async function allow(key) {
-  const row = shownRefusals.get(key), {endpoint, port} = row, wish = {endpoint, name: plain(nameOf(row)), seconds: GRANT};
+async function allow(row) {
+  const {endpoint, port} = row, wish = {endpoint, name: plain(nameOf(row)), seconds: GRANT};
   // Without the check that the port has, the grant would open every site on the address.
   const answer = await ask("POST", "/v1/grants", port ? {...wish, port, check: "policy"} : wish), made = await answer.json();
   tell([`${short(endpoint)} may reach ${made.name} for ten minutes.`, ...made.notes, ...warnings(answer)].join("\n"));
@@ -93,7 +107,7 @@ async function audit(endpoint) {
   share(await getLists());
 }
 
-async function revoke(number) {
+async function revoke({number}) {
   tell(warnings(await ask("DELETE", `/v1/grants/${number}`)).join("\n"));
   share(await getLists());
 }
@@ -103,20 +117,16 @@ function grantName({audit, name, port, check}) {
   return port ? `${name}:${port}${check ? `/${check}` : ""}` : name;
 }
 
-let shownGrants = new Map();  // by number
-
 function showGrants(grants) {
-  shownGrants = new Map(grants.map(each => [String(each.number), each]));
-  $("grants").hidden = !grants.length;
-  show("grants", grants.map(each => ({
-    key: each.number, name: grantName(each), about: `made by ${each.by}`,
+  offerRows("grants", grants.map(each => ({
+    key: each.number, source: each, name: grantName(each), about: `made by ${each.by}`,
     who: short(each["endpoint-id"] ?? "all endpoints"), left: `${Math.ceil(each.seconds / 60)} min`,
     data: {draftable: Boolean(each["endpoint-id"] && nameOf(each))},
-  })));
+  })), {most: Infinity});
 }
 
-async function draftGrant(number) {
-  const isWanted = newTurn(), grant = shownGrants.get(number), endpoint = grant["endpoint-id"], name = `${grant.name}.`;
+async function draftGrant(grant) {
+  const isWanted = newTurn(), endpoint = grant["endpoint-id"], name = `${grant.name}.`;
   // A grant opens a port for TCP and UDP, and a rule for one of them. The refusal that the grant has settled tells which.
   const settled = grant.port && !grant.check ? await get("/v1/seen", {endpoint, verdict: "denied", allowed: true}) : [];
   const refusal = settled.find(each => each.port === grant.port && each.names.includes(name));
@@ -137,8 +147,8 @@ function serviceOf({protocol, port}) {
   return /icmp/.test(PROTOCOLS[protocol] ?? protocol) ? "ping" : `protocol-${protocol}`;
 }
 
-async function explain(key) {
-  const isWanted = newTurn(), asked = question(shownRefusals.get(key)), found = await get("/v1/why", asked);
+async function explain(refusal) {
+  const isWanted = newTurn(), asked = question(refusal), found = await get("/v1/why", asked);
   if (isWanted()) showWhy(asked, found);
 }
 
@@ -159,10 +169,11 @@ function nextStep(asked, {entry, advice}) {
 // A file is shown first, and written only after a click.
 function offer(path, asked, {file, text, entry, writable, instruction, caution, note, obstacle}, dialog) {
   const write = async isWanted => {
-    await ask("POST", path, {...asked, entry});
+    const {endpoints} = await (await ask("POST", path, {...asked, entry})).json();
     // Only now may the daemon ask for a name that was denied, and so learn that its address is private.
-    const {endpoint, target} = asked, found = target ? await get("/v1/why", {endpoint, target}) : {fine: true};
-    tell(`${file} is in effect${found.fine ? "." : ", but the connection still fails."}`);
+    const {endpoint} = asked, target = asked.target?.replace(/:\d+-\d+.*/, "");  // `why` takes no range, so it judges the name.
+    const found = target ? await get("/v1/why", {endpoint, target}) : {fine: true};
+    tell(found.fine ? `Saved for ${endpoints.map(short).join(", ")}: ${file} is in effect.` : `${file} has the entry, but the connection still fails.`);
     if (!found.fine && isWanted()) showWhy({endpoint, target}, found);
     getLists().then(share, tell);  // not awaited: the open dialog would block the page meanwhile
     return !found.fine;
@@ -173,19 +184,19 @@ function offer(path, asked, {file, text, entry, writable, instruction, caution, 
   openDialog({about: file, text, notes: [caution, note].filter(Boolean), ...action, ...dialog});
 }
 
-const draft = async key => draftFor(question(shownRefusals.get(key)), newTurn());
+const draft = refusal => draftFor(question(refusal), newTurn());
 
 async function draftFor(asked, isWanted) {
   const made = await get("/v1/policy/draft", {...asked, advised: true}).catch(error => error);
   if (made instanceof Error) {
     const found = await get("/v1/why", asked);
-    if (found.entry) throw made;  // An entry would help, so the draft has failed for another reason.
+    if (found.entry || found.fine) throw made;  // The explanation would not tell why the draft has failed.
     // The advice belongs in the dialog, because a notice would go before the user has followed it.
     return isWanted() && showWhy(asked, found);
   }
   if (!isWanted()) return false;
   $("port").value = "443";
-  $("port").oninput = () => correctPort(asked);
+  redraftOnInput($("port"), () => correctPort(asked));
   offerRule(asked, made, made["guessed-port"] ? "porting" : "");
   return true;  // the dialog stays open
 }
@@ -198,47 +209,41 @@ function offerRule(asked, made, view) {
 
 async function correctPort({endpoint, target}) {
   const isWanted = newTurn(), asked = {endpoint, target: `${target}:${$("port").value}`};
-  $("act").hidden = true;
   const isValid = $("port").validity.valid && parseInt($("port").value) <= 65535;
   const made = isValid ? await get("/v1/policy/draft", {...asked, advised: true}).catch(error => error)
-    : new Error("A port is a number up to 65535, such as 8883 or 123/UDP.");
+    : new Error("A port is a number up to 65535, such as 8883 or 123/UDP, or a range such as 8000-8010.");
   if (!isWanted()) return;
-  if (made instanceof Error) setText($("failure"), made.message);
-  else offerRule(asked, made, "porting");
+  if (!(made instanceof Error)) return offerRule(asked, made, "porting");
+  setText($("failure"), made.message);
+  $("act").hidden = true;
 }
 
-async function draftClient(address) {
-  const hostname = hostnames.get(address) ?? "";
+async function draftClient({address, hostname}) {
+  const device = hostname ? `${hostname} (${address})` : address;
   const update = async () => {
     const isWanted = newTurn(), name = $("name").value, asked = name ? {address, name} : {address};
-    const dialog = {answer: `Watch ${hostname ? `${hostname} (${address})` : address} in audit mode`, view: "naming",
-      lead: "An enforced policy that selects the new endpoint still applies."};
-    $("act").hidden = true;
     const made = $("name").validity.valid ? await get("/v1/clients/draft", asked).catch(error => error)
       : new Error("A name has lower-case letters, digits, and hyphens between them.");
     if (!isWanted()) return;
-    if (made instanceof Error) openDialog({about: address, advice: made.message, ...dialog});
-    else offer("/v1/clients/draft", asked, made, dialog);
+    const dialog = {answer: `Give ${device} its own endpoint`, view: "naming"};
+    if (made instanceof Error) return openDialog({about: address, advice: made.message, ...dialog});
+    // The daemon has a note if no audit would start.
+    offer("/v1/clients/draft", asked, made, made.note ? dialog : {...dialog, answer: `Watch ${device} in audit mode`});
   };
-  $("name").value = hostname.toLowerCase().replace(/[^a-z0-9]+/g, "-").slice(0, 50).replace(/^-|-$/g, "");
-  $("name").oninput = update;
+  $("name").value = (hostname ?? "").toLowerCase().replace(/[^a-z0-9]+/g, "-").slice(0, 50).replace(/^-|-$/g, "");
+  redraftOnInput($("name"), update);
   await update();
 }
 
-// Enter saves the draft that is shown. If it comes before the draft for the last key, it waits for that one.
-async function submitField(event) {
-  if (event.key !== "Enter" || event.repeat) return;
+function submitField(event) {
+  if (event.key !== "Enter" || event.repeat || isBusy) return;
   event.preventDefault();  // Otherwise the same key would press the button that gets the focus next.
-  const drafted = $("act").hidden && event.target.oninput(), own = turn;
-  await drafted;
-  if (own === turn && !$("act").hidden) $("act").click();
+  if ($("act").hidden) event.target.oninput();  // The obstacle may be gone by now.
+  $("act").click();
 }
 
-let fading;
+// A notice stays until it is clicked or replaced. If it went by itself, a tap on it could hit a button behind it.
 function tell(text) {
   if (text instanceof LoggedOut) return showLogin();
-  if ($("notice").textContent) guardAll();  // The notice may have covered some buttons.
   setText($("notice"), text instanceof Error ? text.message : text);
-  clearTimeout(fading);
-  fading = text && setTimeout(tell, 8000, "");
 }

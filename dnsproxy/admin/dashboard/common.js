@@ -14,8 +14,6 @@ const RETRIES = 10_000;  // a refused lookup that comes again so soon is the sam
 const TYPES = 1_000;     // the same for an answered one: A, AAAA and HTTPS
 const CALM = 60_000;     // a refusal that comes again sooner keeps its place
 const TYPING = 250;      // after the last key, before the daemon is asked
-const STEADY = 700;      // a button has to be in its place for so long, before a pointer can hit it
-const HELD = 5_000;      // a list stands still for so long after a touch
 const SILENCE = 9_000;   // without a state from the daemon: it hangs
 
 const $ = id => document.getElementById(id);
@@ -55,9 +53,12 @@ async function logIn(code) {
 
 // -- lists --------------------------------------------------------------------------------------------------
 
+const listOf = section => $(section).querySelector("ul, ol, tbody");
+const rowOf = new WeakMap();  // what each element shows
+
 // Show rows in a list. The element of a key stays the same, so that focus and selection stay too.
 function show(section, rows) {
-  const list = $(section).querySelector("ul, ol, tbody"), template = $(`${section}-row`).content.firstElementChild;
+  const list = listOf(section), template = $(`${section}-row`).content.firstElementChild;
   const known = new Map([...list.children].map(element => [element.dataset.key, element]));
   // Rows are removed first, since the others would have to move around them, and a move loses the focus.
   const keys = new Set(rows.map(row => String(row.key)));
@@ -67,6 +68,7 @@ function show(section, rows) {
   for (const row of rows) {
     const element = known.get(String(row.key)) ?? template.cloneNode(true);
     fill(element, row);
+    rowOf.set(element, row);
     if (element === next) next = next.nextElementSibling;
     else list.insertBefore(element, next);
   }
@@ -78,12 +80,13 @@ function show(section, rows) {
 // Every `data-of` names the value that an element shows; `data` has attributes for the style.
 function fill(element, row) {
   Object.assign(element.dataset, {key: row.key}, row.data);
-  for (const part of [element, ...element.querySelectorAll("[data-of]")]) {
-    if (!part.dataset.of) continue;
-    ("prose" in part.dataset ? setProse : setText)(part, String(row[part.dataset.of] ?? ""));
-  }
+  fillParts([element, ...element.querySelectorAll("[data-of]")].filter(part => part.dataset.of), row);
   for (const button of element.querySelectorAll("[data-do]")) button.title = row.about ?? "";
   if (row.tooltip !== undefined) element.title = row.tooltip;
+}
+
+function fillParts(parts, row) {
+  for (const part of parts) ("prose" in part.dataset ? setProse : setText)(part, String(row[part.dataset.of] ?? ""));
 }
 
 // The daemon's sentences have commands and settings between backticks. One in a name has a backslash before it.
@@ -92,35 +95,15 @@ function setProse(element, text) {
   if (element.textContent !== parts.join("")) element.replaceChildren(...parts.map((part, at) => at % 2 ? code(part) : part));
 }
 
+// An action gets the `source` of the row as it is shown, or else its key.
 function onButtons(section, actions) {
   $(section).addEventListener("click", ({target}) => {
     const button = target.closest("[data-do]");
-    if (button) actions[button.dataset.do](button.closest("li, tr").dataset.key).catch(tell);
+    if (!button) return;
+    const {source, key} = rowOf.get(button.closest("li, tr"));
+    actions[button.dataset.do](source ?? key).catch(tell);
   });
 }
-
-// A click that comes just after a button has appeared, moved or been uncovered was meant for something else. So such
-// a button takes no pointer for a moment. The keyboard needs no guard, since the focus moves with its row.
-const guard = element => element.animate({pointerEvents: ["none", "none"]}, STEADY);
-const places = new WeakMap();
-
-function notePlaces(onChange) {
-  for (const button of document.querySelectorAll("[data-do]")) {
-    const name = button.closest("li, tr").querySelector(".name")?.textContent;
-    const place = `${Math.round(button.getBoundingClientRect().top)} ${name}`;
-    if (places.get(button) !== place) onChange?.(button);
-    places.set(button, place);
-  }
-}
-
-const guardAll = () => document.querySelectorAll("[data-do]").forEach(guard);
-
-// A list that somebody points at or has just touched does not move, so that a busy one can be used too.
-const pointer = matchMedia("(hover: hover)").matches;
-let touch = {};
-const isTouched = section => touch.section === section && performance.now() - touch.at < HELD;
-const isPointedAt = section => (isTouched(section) || pointer && $(section).matches(":hover")) && $(section).querySelector("li") !== null;
-const isStill = section => $("pause").ariaPressed === "true" || isPointedAt(section);
 
 const clock = new Intl.DateTimeFormat([], {hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23"});
 const hours = new Intl.DateTimeFormat([], {hour: "2-digit", minute: "2-digit", hourCycle: "h23"});

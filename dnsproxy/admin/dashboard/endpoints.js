@@ -6,43 +6,51 @@ let wide = new Set();       // the keys of endpoints that stand for many devices
 let ownAddresses = new Map();  // by the key of an endpoint
 
 function takeDevices(lists) {
+  forgetFormerClients(lists.endpoints);
   ({endpoints, clients} = lists);
   hostnames = new Map(clients.map(client => [client.address, client.hostname]));
-  ownAddresses = new Map(endpoints.map(each => [each["endpoint-id"], each.addresses.join(" ")]));
+  ownAddresses = new Map(endpoints.map(each => [each["endpoint-id"], [...each.addresses, ...each.neighbours].join(" ")]));
   const isNetwork = address => /\/\d+$/.test(address) && !address.endsWith(address.includes(":") ? "/128" : "/32");
   wide = new Set(endpoints.filter(each => each.addresses.some(isNetwork)).map(each => each["endpoint-id"]));
 }
 
+// The name of an endpoint can go to another device, which must not seem to have asked for the former one's names.
+function forgetFormerClients(present) {
+  const addresses = new Map(present.map(each => [each["endpoint-id"], new Set(each.addresses)]));
+  const hasLostAll = each => each.addresses.length && !each.addresses.some(address => addresses.get(each["endpoint-id"])?.has(address));
+  const deserted = new Set(endpoints.filter(hasLostAll).map(each => each["endpoint-id"]));
+  for (const line of passing) line.isOfFormerClient ||= deserted.has(line.endpoint);
+}
+
 // Return the name for the sender of an event: its own endpoint's, its own, or its address.
-function whoIs({endpoint, client}) {
-  if (!client || (endpoint && !wide.has(endpoint))) return short(endpoint);
+function whoIs({endpoint, client, isOfFormerClient}) {
+  if (!client || (endpoint && !wide.has(endpoint) && !isOfFormerClient)) return short(endpoint);
   return hostnames.get(client) || client;
 }
 
 const hasNewDevice = () => passing.some(({endpoint, client}) => wide.has(endpoint) && !hostnames.has(client));
 
-function showClients({force} = {}) {
-  if (isStill("clients") && !force) return;
+function showClients() {
   const found = clients.filter(client => wanted(client.hostname, client.address, client.mac, client["endpoint-id"], ...client.names));
-  $("clients").hidden = !clients.length;
   setText($("clients-count"), `${found.length > LINES ? `${LINES} of ` : ""}${found.length} without their own endpoint`);
-  show("clients", found.slice(0, LINES).map(client => ({
-    key: client.address, name: client.hostname || client.address, about: client.address,
-    facts: [client.hostname && client.address, client.mac, short(client["endpoint-id"]), ago(client["last-time"])].filter(Boolean).join(" · "),
-    names: client.names.map(plain).join(", ") || "no queries to the proxy",
+  offerRows("clients", found.map(client => ({
+    key: `${client.address} ${client.mac}`, source: client, name: client.hostname || client.address, about: client.address,
+    facts: [client.hostname && client.address, client.mac, short(client["endpoint-id"])].filter(Boolean).join(" · "),
+    names: `${ago(client["last-time"])} · ${client.names.map(plain).join(", ") || "no queries to the proxy"}`,
   })));
 }
 
 const isAudited = endpoint => endpoint.restricted && (endpoint.audited || endpoint["timed-audit"]);
 
 // What passes in audit mode is no refusal, and needs no decision of its own. So an endpoint has one line for all of it.
-function showAudited({force} = {}) {
-  if (isStill("audited") && !force) return;
-  const keys = endpoints.filter(isAudited).map(each => each["endpoint-id"]).filter(key => wanted(key));
-  $("audited").hidden = !keys.length;
-  show("audited", keys.slice(0, LINES).map(key => {
-    const lines = passing.filter(line => line.endpoint === key && line.verdict === "audited" && line.lookup);
-    const latest = [...new Set(lines.map(line => line.lookup))].slice(0, 2).join(", ");
+function showAudited() {
+  const keys = endpoints.filter(isAudited).map(each => each["endpoint-id"]).filter(key => wanted(key, ownAddresses.get(key)));
+  const passed = new Map(keys.map(key => [key, new Set()]));
+  for (const {endpoint, verdict, lookup, isOfFormerClient} of passing) {
+    if (verdict === "audited" && lookup && !isOfFormerClient) passed.get(endpoint)?.add(lookup);
+  }
+  offerRows("audited", keys.map(key => {
+    const latest = [...passed.get(key)].slice(0, 2).join(", ");
     return {key, name: short(key), about: short(key), facts: latest ? `passed last: ${latest}` : "its traffic passes, and is recorded"};
   }));
 }
@@ -54,12 +62,13 @@ function tagOf(endpoint) {
 }
 
 function showEndpoints() {
-  const found = endpoints.filter(each => wanted(each["endpoint-id"], ...each.addresses, ...each.units, ...each.users, ...Object.values(each.labels)));
-  found.sort((a, b) => b.names - a.names);
+  const found = endpoints.filter(each => wanted(each["endpoint-id"], ...each.addresses, ...each.neighbours, ...each.units, ...each.users, ...Object.values(each.labels)));
+  const ownNames = each => each.names - each.inherited;
+  found.sort((a, b) => ownNames(b) - ownNames(a));
   setText($("endpoints-count"), found.length > LINES ? `${LINES} of ${found.length}` : found.length);
-  show("endpoints", found.slice(0, LINES).map(each => ({
+  offerRows("endpoints", found.map(each => ({
     key: each["endpoint-id"], name: short(each["endpoint-id"]), tag: tagOf(each),
-    use: each.names ? count(each.names, "name", "names") : "nothing yet",
+    use: ownNames(each) ? count(ownNames(each), "name", "names") : "nothing yet",
   })));
 }
 

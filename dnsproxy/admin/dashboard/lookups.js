@@ -60,7 +60,7 @@ function remember(row, endpoint, target, counted, last) {
   const count = counted ?? (former?.count ?? 0) + 1, isListed = counted !== null;
   const senders = [...new Set([...sendersIn(row), ...former?.sentBy ?? []])].slice(0, TOP);
   const rank = former && lookup.at - former.at < CALM ? former.rank : lookup.at;
-  refusals.set(key, {...row, ...lookup, sentBy: senders, shown: shownBy(row), client: row.client ?? former?.client,
+  refusals.set(key, {...row, ...lookup, sentBy: senders, shown: shownBy(row), client: row.client ?? former?.client ?? row.clients?.[0],
     key, endpoint, target, last, count, rank, isListed, heardAt: isListed ? 0 : Date.now()});
 }
 
@@ -103,8 +103,6 @@ function rememberAll(list) {
   for (const key of outdated) if (!isNewer(key) && !ofStrangers.has(key)) refusals.delete(key);
 }
 
-let shownRefusals = new Map();  // by key; a button works even if its refusal has been forgotten meanwhile
-
 // Return each line with its variants, the last one first. Forget the variants of what was answered.
 function refusedLines() {
   const answered = passing.filter(line => !line.refused).map(line => ({...line, asker: line.endpoint}));
@@ -124,21 +122,20 @@ function refusedLines() {
   return lines;
 }
 
-function showRefusals({force} = {}) {
-  setText($("refused-note"), isStill("refused") ? "frozen" : "last 7 days");
-  if (isStill("refused") && !force) return;
+function showRefusals() {
   const found = refusedLines().filter(([each, variants]) =>
-    wanted(each.endpoint, whoIs(each), each.client, ownAddresses.get(each.endpoint), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
+    wanted(each.endpoint, whoIs(each), each.client, each.clients?.join(" "), ownAddresses.get(each.endpoint), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
   const total = found.length + (lastList.text === searchText() ? lastList.unlisted : 0);
   setText($("refused-count"), found.length > LINES ? `the last ${LINES} of ${total.toLocaleString()}` : found.length || "");
-  shownRefusals = new Map(found.slice(0, LINES).map(([each]) => [each.key, each]));
-  show("refused", found.slice(0, LINES).map(([each, variants]) => ({
-    key: each.key, target: plain(question(each).target), about: each.target,
+  const rows = found.map(([each, variants]) => ({
+    key: each.key, source: each, target: plain(question(each).target), about: each.target,
     count: `${each.count > 1 ? `${each.count.toLocaleString()} ${each.name ? "queries" : "attempts"} · ` : ""}${ago(each.last)}`,
     reason: [askerOf(each), sentBy(each), reasonOf(each), !each.name && isDenied(each) && "a rule denies it", alsoAsked(variants)].filter(Boolean).join(" · "),
     // A grant is for a name, on a port of TCP and UDP. For a ping, it would have to open every port.
     data: {stranger: !each.endpoint, grantable: Boolean(nameOf(each) && (each.name || /^(tcp|udp)$/.test(each.protocol))), denied: isDenied(each)},
-  })));
+  }));
+  // In a flood, the daemon lists only the latest refusals, and the one that the user aims at may not be among them.
+  offerRows("refused", rows, {partial: lastList.unlisted > 0});
 }
 
 // A rule would be for the whole endpoint, so the line names it beside the device that asked last.
@@ -182,15 +179,19 @@ function addLine(event, refused) {
   const former = passing.find(each => each.client === line.client && each.target === target);
   if (!former || line.at - former.at > (former.refused ? RETRIES : TYPES)) return passing.unshift(line);
   if (refused && sentBy(former) !== sentBy(line)) return passing.unshift(line);
+  // The response to a name whose CNAME is denied comes behind that verdict, which has its line already.
+  if (former.verdict === "denied" && line.cause === "policy") return;
   if (refused ? former.verdict === line.verdict : former.verdict === "audited" && !line.cause) return;
   if (refused || former.refused || former.cause || line.cause || former.rcode !== line.rcode) return passing.unshift(line);
   former.addresses = [...new Set([...former.addresses, ...line.addresses])].slice(0, LINES);
 }
 
 function showPassing({force} = {}) {
-  setText($("passing-note"), isStill("passing") ? "frozen" : missed ? "showing a sample" : "");
+  const isPointedAt = matchMedia("(hover: hover)").matches && listOf("passing").matches(":has(li):hover");
+  const isFrozen = isPointedAt || $("pause").ariaPressed === "true";
+  setText($("passing-note"), isFrozen ? "frozen" : missed ? "showing a sample" : "");
   missed = 0;
-  if (isStill("passing") && !force) return;
+  if (isFrozen && !force) return;
   const found = [...groupVariants(passing)].map(group => leadOf(...group)).filter(([line, variants]) =>
     wanted(line.endpoint, line.client, whoIs(line), sentBy(line), line.target, line.addresses?.join(" "), alsoAsked(variants)));
   show("passing", found.slice(0, LINES).map(([line, variants]) => ({

@@ -16,7 +16,6 @@ function showState({word, meaning, tone = ""}, findings = []) {
   })));
   $("icon").href = `data:image/svg+xml,${encodeURIComponent(ICON.replace("tone", getComputedStyle($("dot")).backgroundColor))}`;
   document.title = `${word} · dnsproxy`;
-  $("all").hidden = $("tools").hidden = false;
 }
 
 function setText(element, text) {
@@ -118,7 +117,6 @@ let totals = null;
 function showTotals() {
   if (!totals) return;
   const {queries, refused, cached} = totals;
-  $("totals").hidden = !queries;
   fill($("totals"), {queries: round(queries), refused: round(refused), cached: `${Math.round(cached ?? 0)} %`});
   for (const section of ["top-allowed", "top-refused"]) {
     const found = totals[section].filter(({name}) => wanted(name)), more = $(section).querySelector("button");

@@ -40,6 +40,7 @@ function showTable(key, found) {
     ports: portsText(entry.ports), use: describeUse(entry), tooltip: [entry.at, entry.unknown].filter(Boolean).join("\n"),
     origin: `${entry.removable ? "saved here" : entry.at}${entry.shared ? " (shared)" : ""}`, data: {removable: entry.removable},
   })));
+  markButtons();
 }
 
 async function filterTable() {
@@ -52,7 +53,7 @@ async function filterTable() {
 
 async function showEndpoint(key, isWanted = newTurn(), notes = []) {
   const [[endpoint], found, lookups] = await Promise.all(
-    [get("/v1/endpoints", {endpoint: key}), get(`/v1/endpoints/${key}/entries`, {lists: "summary"}), get("/v1/lookups", {endpoint: key})]);
+    [get("/v1/endpoints", {endpoint: key}), get(`/v1/endpoints/${key}/entries`, {lists: "summary"}), get("/v1/lookups", {endpoint: key, inherited: false})]);
   if (!isWanted()) return false;
   const actions = [], lead = [describeMode(endpoint)];
   if (endpoint.restricted && !isAudited(endpoint) && !endpoint.caveat) {

@@ -10,15 +10,17 @@ const TRACES = {
 };
 
 async function search() {
-  // A search also changes the lists that stand still.
   for (const showList of [showRefusals, showAudited, showPassing, showEndpoints, showClients, showTotals]) showList({force: true});
+  refresh();
   const text = searchText(), isCurrent = () => text === searchText();
   if (!text) $("askers").hidden = true;
   await pause(TYPING);
   if (!isCurrent()) return;
-  receive(await getRefused());
-  showRefusals({force: true});
-  if (!text || !isCurrent()) return;
+  const refused = await getRefused();
+  if (!isCurrent()) return;
+  receive(refused);
+  refresh();
+  if (!text) return;
   // The daemon's traces have the address of a device, and not its name.
   const devices = clients.filter(({hostname}) => wanted(hostname)).slice(0, TOP).map(({address}) => address);
   const answers = await Promise.all([text, ...devices].map(text => get("/v1/askers", {text})));

@@ -35,6 +35,7 @@ function receive({events, status, lists, past, refused}) {
   if (status || lists) showClients();
   if (status) {
     expectState();
+    setConnected(true);
     // The daemon converts this time from its monotonic clock for each request, so it varies a little.
     const reported = Date.parse(status.reload.at);
     if (Math.abs(reported - reloadedAt) > 500) reloadedAt = reported;
@@ -45,13 +46,20 @@ function receive({events, status, lists, past, refused}) {
   if (events || status || lists) showPassing();
   showAudited();
   showRefusals();
+  markButtons();
 }
 
 // A daemon that hangs keeps its connections open, so no request fails.
 let watchdog;
 function expectState() {
   clearTimeout(watchdog);
-  watchdog = setTimeout(() => document.hidden || showState({word: "not connected", meaning: "the daemon does not answer; on its host, run `dnsproxy status`"}), SILENCE);
+  watchdog = setTimeout(() => document.hidden || showDisconnected("the daemon does not answer; on its host, run `dnsproxy status`"), SILENCE);
+}
+
+function showDisconnected(meaning) {
+  showState({word: "not connected", meaning});
+  setConnected(false);
+  showOffer();
 }
 
 async function followEvents(body) {
@@ -119,7 +127,13 @@ async function lead(signal) {
 }
 
 async function showPresent() {
-  await Promise.all([getLists(), get("/v1/history").then(past => ({past}))].map(async news => receive(await news)));
+  const [lists, status, past] = await Promise.all([getLists(), get("/v1/status"), get("/v1/history")]);
+  if (document.hidden) return;
+  receive({...lists, status, past});
+  // The page appears in one piece, since each part that came later would move the others.
+  if (!$("all").hidden) return;
+  $("all").hidden = $("tools").hidden = false;
+  refresh();
 }
 
 // A hidden tab costs nothing. When it is seen again, it shows the present.
@@ -129,7 +143,6 @@ async function begin() {
   const {signal} = work = new AbortController();
   passing = [];
   before = null;
-  refusals.clear();
   expectState();
   try {
     const leading = navigator.locks.request("stream", {signal}, () => lead(signal));
@@ -139,7 +152,7 @@ async function begin() {
     if (signal.aborted) return;
     work.abort();
     if (error instanceof LoggedOut) return showLogin();
-    showState({word: "not connected", meaning: "retrying every two seconds; if the daemon was restarted, `dnsproxy ui` prints a new link"});
+    showDisconnected("retrying every two seconds; if the daemon was restarted, `dnsproxy ui` prints a new link");
     await pause(PERIOD);
     begin();
   }
@@ -151,6 +164,8 @@ function showLogin() {
   closeDialog();
   showState({word: "logged out", meaning: "run `dnsproxy ui` on the host of the daemon, and open the link that it prints"});
   $("all").hidden = $("tools").hidden = true;
+  tell("");
+  for (const element of pinned()) element.style.height = "";
 }
 
 onButtons("refused", {why: explain, allow, rule: draft});
@@ -160,15 +175,18 @@ onButtons("audited", {review: beginReview});
 onButtons("rules", {remove: confirmRemoval});
 onButtons("clients", {draft: draftClient});
 $("ranges").onclick = chooseRange;
+$("refresh").onclick = refresh;
+$("act").onclick = pressMainButton;
 $("close").onclick = closeDialog;
 $("dialog").oncancel = closeDialog;
 $("name").onkeydown = $("port").onkeydown = submitField;
 $("notice").onclick = () => tell("");
-new MutationObserver(() => notePlaces(guard)).observe(document.body, {subtree: true, childList: true, attributes: true});
-// What the user moves is no surprise to them.
-for (const type of ["scroll", "resize"]) addEventListener(type, () => notePlaces(), true);
-addEventListener("pointerdown", ({target, pointerType}) => {
-  if (pointerType !== "mouse") touch = {section: target.closest("section")?.id, at: performance.now()};
+addEventListener("click", dropStrayClick, true);
+// Only the width counts, because a phone changes its height whenever it hides the address bar.
+let width = innerWidth;
+addEventListener("resize", () => {
+  if (width !== innerWidth && !$("all").hidden) pinHeights();
+  width = innerWidth;
 });
 for (const button of document.querySelectorAll(".top button")) button.onclick = toggleTop;
 $("pause").onclick = () => $("pause").ariaPressed = $("pause").ariaPressed !== "true";

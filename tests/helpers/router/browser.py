@@ -15,6 +15,7 @@ from helpers import needs
 from helpers.patience import PATIENCE, wait_for
 
 CHROMIUM = shutil.which("chromium")
+TAKE_OFFERS = """setInterval(() => document.querySelector("#refresh:not([hidden])")?.click(), 50);"""
 
 
 def chromium(site):
@@ -47,14 +48,17 @@ def log_in(site, browser, **options):
     return open_link(browser, site.dnsproxy("ui", "--config", str(site.config)).stdout.strip(), **options)
 
 
-def open_link(browser, link, **options):
+def open_link(browser, link, *, refreshes=True, **options):
+    """Open the page. With `refreshes`, its user takes each offer of new rows at once."""
     context = browser.new_context(**options)
+    if refreshes:
+        context.add_init_script(TAKE_OFFERS)
     context.set_default_timeout(PATIENCE * 1000)
     context.faults = []
     context.on("weberror", lambda fault: context.faults.append(str(fault.error)))
     page = context.new_page()
     page.goto(link)
-    page.locator("#refused h2").wait_for()  # it is shown once the page follows the events
+    page.locator("#refused h2").wait_for()  # It is shown once the page has its lists.
     return page
 
 
@@ -93,12 +97,7 @@ class Marionette:
         return wait_for(find, f"{text!r} in {selector}")
 
     def click(self, selector, text):
-        def takes_clicks():  # A button that has just appeared or moved does not.
-            element = self.wait_for_text(selector, text)
-            events = self.call("GetElementCSSValue", id=element, propertyName="pointer-events")["value"]
-            return events != "none" and element
-
-        self.call("ElementClick", id=wait_for(takes_clicks, f"a steady {text!r}"))
+        self.call("ElementClick", id=self.wait_for_text(selector, text))
 
 
 @contextmanager
@@ -120,6 +119,7 @@ def firefox(site):
         with wait_for(connect, "Firefox") as sock, sock.makefile("rwb") as stream:
             browser = Marionette(stream)
             browser.call("Navigate", url=site.dnsproxy("ui", "--config", str(site.config)).stdout.strip())
+            browser.call("ExecuteScript", script=TAKE_OFFERS, args=[])
             yield browser
     finally:
         process.terminate()
