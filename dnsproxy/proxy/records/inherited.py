@@ -32,6 +32,14 @@ class InheritedNames:
         """Return the inherited names of an endpoint. The result is not a copy."""
         return self._names.get(endpoint, ())
 
+    def likely_meant(self, endpoint: str, names: Iterable[bytes]) -> list[bytes]:
+        """Return those names of an address that the endpoint has asked for itself, or else all of them.
+
+        Without a lookup of its own, the client still uses an answer from before it got this endpoint.
+        """
+        names, inherited = list(names), self.of(endpoint)
+        return [name for name in names if name not in inherited] or names
+
     def add(self, endpoint: str, names: Collection[bytes]) -> None:
         """Note that other clients may have asked for some names of an endpoint."""
         self._names.setdefault(endpoint, set()).update(names)

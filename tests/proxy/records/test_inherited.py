@@ -50,3 +50,11 @@ def test_rows_that_were_not_written_come_again():
     seen.give_back(lost)
     store(seen, disk)
     assert restarted(disk) == set(MANY)
+
+
+def test_a_connection_counts_for_an_inherited_name_only_if_its_address_has_no_other():
+    seen, (inherited, own, *_) = Seen(), MANY
+    seen.inherited.add(TV, [inherited])
+    seen.connection(TV, (b"\1\1\1\1", 6, 443), [inherited, own], 1.0, audited=True)
+    seen.connection(TV, (b"\2\2\2\2", 6, 443), [inherited], 0.0, audited=True)
+    assert [connection.names for connection in seen.connections(TV)] == [(own,), (inherited,)]
