@@ -89,7 +89,8 @@ class EndpointRules:
             return self
         if any(self._view(endpoint, server) is not self._view(endpoint, b"") for server in servers):
             return self
-        statements = [statement.origin or statement for statement in self.selection.statements]
+        # Policies add up, so the order of the files, which a request may have changed, does not matter.
+        statements = {statement.origin or statement for statement in self.selection.statements}
         _, timed_grants = self.force.policy.terms(endpoint)
         host = table.host.claims, [self.force.is_local(address) for address in table.host_addresses]
         return endpoint.key, statements, timed_grants, self.selection.requested_audit, self.is_filtered, host
