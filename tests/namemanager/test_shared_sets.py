@@ -33,7 +33,7 @@ class Site(Writer):
     def rules(self, documents):
         texts = {}
         for number, sets in self.fills.items():
-            allow = [{"pattern": f"*.{zone}", "set": name} for zone, name in sets.items()]
+            allow = [{"pattern": f"*.{zone}", **self.options(name)} for zone, name in sets.items()]
             selector = {"matchLabels": {"app": f"e{number}"}}
             texts[f"{number}.yaml"] = document("Endpoint", f"e{number}", addresses=[f"10.0.0.{number + 1}"])
             texts[f"{number}.yaml"] += document(
@@ -41,6 +41,9 @@ class Site(Writer):
             )
         endpoints, policy = self.folder.load(texts)
         return InForce(policy, endpoints)
+
+    def options(self, set_name):
+        return {"set": set_name}
 
     async def edit(self):
         self.swap("")
@@ -66,15 +69,41 @@ class Site(Writer):
         }
 
 
+class SiteWithTwin(Site):
+    """All entries fill the twin of one set, in which a port takes the place of each set of a `Site`."""
+
+    PORTS = (("red", 1), ("blue", 2))
+    SET = "4#inet#own#allowed"
+
+    def __init__(self, fills):
+        super().__init__(fills)
+        self.plan.with_ports = [self.SET]
+        self.folder = Folder()  # So all endpoints count as changed, and get the twin.
+        self.swap("")
+        for spec in self.plan.shared_sets():
+            self.sets.kernel.setdefault(spec, {})
+
+    def options(self, set_name):
+        return {"set": self.SET, "ports": [f"{dict(self.PORTS)[set_name]}/TCP"]}
+
+    def shared(self):
+        names = {port: f"{name}4" for name, port in self.PORTS}
+        return {(names[int.from_bytes(key[8:10])], key[:4]) for _, key in super().shared()}
+
+
+each_site = pytest.mark.parametrize("site_with", [Site, SiteWithTwin])
+
+
+@each_site
 @pytest.mark.parametrize("seed", range(6))
-async def test_after_random_edits_the_sets_are_as_a_full_repair_leaves_them(seed, monkeypatch):
+async def test_after_random_edits_the_sets_are_as_a_full_repair_leaves_them(seed, monkeypatch, site_with):
     monkeypatch.setattr(plan, "STEP", 4)
     chance = random.Random(seed)
 
     def random_sets():
         return {zone: chance.choice(["red", "blue"]) for zone in ZONES if chance.random() < 0.8}
 
-    async with Site({number: random_sets() for number in range(5)}).running() as site:
+    async with site_with({number: random_sets() for number in range(5)}).running() as site:
         for _ in range(25):
             for _ in range(8):
                 number, name = chance.choice(list(site.fills)), chance.choice(NAMES)
@@ -91,8 +120,10 @@ async def test_after_random_edits_the_sets_are_as_a_full_repair_leaves_them(seed
         assert site.in_kernel() == before
 
 
-async def test_an_address_that_leaves_its_cache_just_before_the_edit_leaves_the_former_set():
-    async with Site({0: {"a.test": "red"}, 1: {"a.test": "blue"}, 2: {"b.test": "red"}}).running() as site:
+@each_site
+async def test_an_address_that_leaves_its_cache_just_before_the_edit_leaves_the_former_set(site_with):
+    fills = {0: {"a.test": "red"}, 1: {"a.test": "blue"}, 2: {"b.test": "red"}}
+    async with site_with(fills).running() as site:
         site.ask("n.a.test", address(0), who="e1")
         zombies = site.plan.places["default/e0"].zombies
         zombies.add(from_text("n.a.test"), address(0), site.clock())
@@ -120,10 +151,10 @@ async def test_an_endpoint_that_learns_an_address_during_a_long_search_keeps_its
     assert [element.key for deletes, _ in review for element in deletes] == [address(0)]
 
 
-async def work_of_edit(monkeypatch, endpoints, edited):
+async def work_of_edit(monkeypatch, endpoints, edited, site_with=Site):
     """Return how often an edit that revokes 10 names of some endpoints asks an endpoint about an address."""
     fills = {number: dict.fromkeys(ZONES, "red") for number in range(endpoints)}
-    async with Site(fills).running() as site:
+    async with site_with(fills).running() as site:
         for number in range(10 * endpoints):
             site.ask(f"n{number}.a.test", address(number), who=f"e{number // 10}")
         await site.manager.resync()
@@ -135,8 +166,10 @@ async def work_of_edit(monkeypatch, endpoints, edited):
         return len(calls)
 
 
-async def test_the_edit_of_one_endpoint_asks_as_much_on_a_larger_site(monkeypatch):
-    assert await work_of_edit(monkeypatch, 2, 1) == await work_of_edit(monkeypatch, 20, 1)
+@each_site
+async def test_the_edit_of_one_endpoint_asks_as_much_on_a_larger_site(monkeypatch, site_with):
+    on_small_site = await work_of_edit(monkeypatch, 2, 1, site_with)
+    assert await work_of_edit(monkeypatch, 20, 1, site_with) == on_small_site
 
 
 async def test_the_work_of_an_edit_for_all_grows_no_faster_than_the_site(monkeypatch):
