@@ -121,7 +121,10 @@ async def test_after_random_edits_the_sets_are_as_a_full_repair_leaves_them(seed
 
 
 @each_site
-async def test_an_address_that_leaves_its_cache_just_before_the_edit_leaves_the_former_set(site_with):
+@pytest.mark.parametrize("is_removed", [False, True], ids=["edited", "removed"])
+async def test_an_address_that_leaves_its_cache_just_before_the_edit_leaves_the_former_set(
+    site_with, is_removed
+):
     fills = {0: {"a.test": "red"}, 1: {"a.test": "blue"}, 2: {"b.test": "red"}}
     async with site_with(fills).running() as site:
         site.ask("n.a.test", address(0), who="e1")
@@ -131,6 +134,8 @@ async def test_an_address_that_leaves_its_cache_just_before_the_edit_leaves_the_
         assert ("red4", address(0)) in site.shared()
         zombies.forget(from_text("n.a.test"), address(0), site.clock())  # The next collection reports that.
         site.fills[0] = {}
+        if is_removed:
+            del site.fills[0]
         await site.edit()
         await site.manager.collect()
         assert site.shared() == {("blue4", address(0))}
@@ -151,7 +156,7 @@ async def test_an_endpoint_that_learns_an_address_during_a_long_search_keeps_its
     assert [element.key for deletes, _ in review for element in deletes] == [address(0)]
 
 
-async def work_of_edit(monkeypatch, endpoints, edited, site_with=Site):
+async def work_of_edit(monkeypatch, endpoints, edited, site_with=Site, *, removes=False):
     """Return how often an edit that revokes 10 names of some endpoints asks an endpoint about an address."""
     fills = {number: dict.fromkeys(ZONES, "red") for number in range(endpoints)}
     async with site_with(fills).running() as site:
@@ -161,15 +166,18 @@ async def work_of_edit(monkeypatch, endpoints, edited, site_with=Site):
         calls = calls_of(monkeypatch, plan.Place, "names")
         for number in range(edited):
             del fills[number]["a.test"]
+            if removes:
+                del fills[number]
         await site.edit()
         assert len(site.shared()) == 10 * (endpoints - edited)
         return len(calls)
 
 
 @each_site
-async def test_the_edit_of_one_endpoint_asks_as_much_on_a_larger_site(monkeypatch, site_with):
-    on_small_site = await work_of_edit(monkeypatch, 2, 1, site_with)
-    assert await work_of_edit(monkeypatch, 20, 1, site_with) == on_small_site
+@pytest.mark.parametrize("removes", [False, True], ids=["edited", "removed"])
+async def test_the_edit_of_one_endpoint_asks_as_much_on_a_larger_site(monkeypatch, site_with, removes):
+    on_small_site = await work_of_edit(monkeypatch, 2, 1, site_with, removes=removes)
+    assert await work_of_edit(monkeypatch, 20, 1, site_with, removes=removes) == on_small_site
 
 
 async def test_the_work_of_an_edit_for_all_grows_no_faster_than_the_site(monkeypatch):
