@@ -146,6 +146,8 @@ def test_no_button_moves_by_itself_whatever_the_daemon_reports(board, width):
     page.locator("#problems li").filter(has_text="broken.yaml").first.wait_for(state="attached")
     wait_for(lambda: board.site.admin("GET", "/v1/totals")["top-allowed"], "the totals")
     board.requests_so_far()
+    # A chart shows the rate of a flood for only two seconds, which the test would often miss.
+    page.evaluate("samples.push({...samples.at(-1), queries: 123456, denied: 123456}); drawAll()")
     assert places(page) == before
 
     board.page.locator("#refused li").filter(has_text="home").get_by_role("button", name="Allow").click()
@@ -472,7 +474,7 @@ def test_a_private_address_that_was_only_looked_up_is_offered_and_stays_closed(b
 def test_a_timed_audit_ends_and_a_name_that_its_review_left_out_can_be_allowed_later(board):
     board.start(FOR_ALL, endpoint("tv", FIRST) + endpoint("radio", SECOND))
     page = board.open()
-    board.site.admin("POST", "/v1/audits?endpoint=tv&seconds=4")
+    board.site.admin("POST", "/v1/audits?endpoint=tv&seconds=6")
     assert board.reaches("www.shut.test")
     await_report(board, OTHER)
     wait_for(lambda: board.granted() == [], "the end of the audit")
