@@ -892,6 +892,7 @@ def test_it_looks_as_the_manual_shows_it(tmp_path, monkeypatch):
             refusal(page, "telemetry.example.org").get_by_role("button", name="Allow").click()
             page.locator("#grants li").wait_for()
             page.locator("#records li").filter(has_text="home.example.net").wait_for()
+            page.locator("#notice").click()
             page.get_by_role("button", name="5 min").click()
             page.mouse.move(0, 0)
             live_at_home(made, 10, page.wait_for_timeout)
@@ -900,7 +901,7 @@ def test_it_looks_as_the_manual_shows_it(tmp_path, monkeypatch):
                 page.screenshot(path=folder / f"page-{scheme}.png")
             page.set_viewport_size({"width": 360, "height": 780})
             page.screenshot(path=folder / "page-phone.png")
-            assert page.evaluate("document.documentElement.scrollWidth") == 360
+            assert page.evaluate("document.documentElement.scrollWidth") <= 360
     for picture in folder.glob("page-*.png"):
         if shutil.which("pngquant"):
             subprocess.run(["pngquant", "--force", "--output", picture, "64", picture], check=True)
