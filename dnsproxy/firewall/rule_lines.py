@@ -50,8 +50,9 @@ _UNKNOWN_CONNECTIONS: Final = (
 )
 # Without the reset, a program of this host would notice the refusal only after a second.
 REFUSAL: Final = *_NO_LONGER_IN_SETS, REPORT, "meta l4proto tcp reject with tcp reset", "reject"
-# This chain looks the senders of replies up in the sets. It admits no connection.
-FROM_SERVERS: Final = "from_servers"
+# This chain looks the senders of replies up in the sets. It admits no connection, so it counts as no use
+# of the sets. Nor does a chain whose name begins with this one, as in example.nft.
+REPLIES_CHAIN: Final = "dnsproxy_replies"
 _IS_QUERY: Final = "meta l4proto { tcp, udp } th dport 53"
 REDIRECT: Final = f"{_IS_QUERY} redirect"
 KEEPS_DNS: Final = "DNS keeps working, whatever rewrites resolv.conf"
@@ -170,6 +171,7 @@ def _ending_streams(sets: Sequence[UserSet]) -> list[str]:
     if sets[0].family == "inet" and not other_versions:  # Another table has the set of the other version.
         is_reply += f" meta nfproto ipv{version}"
     got_out = f"{_HAS_LABEL} ct direction original meta l4proto != tcp"
+    entering = ["type filter hook input priority filter", f"{is_reply} goto {REPLIES_CHAIN}"]
     noting = [
         f"{got_out} update @sent_lately {{ ct id }}",
         # A revoked flow gets packets out for 20 seconds after a load, and must still end within 30.
@@ -178,9 +180,9 @@ def _ending_streams(sets: Sequence[UserSet]) -> list[str]:
     return [
         "# With these lines, a UDP stream ends with its name, although its server needs no acknowledgements.",
         "set sent_lately { typeof ct id; flags dynamic; timeout 30s; }",
-        *_chain("replies", ["type filter hook input priority filter", f"{is_reply} goto {FROM_SERVERS}"]),
-        *_chain(FROM_SERVERS, judging),
-        *_chain("to_servers", ["type filter hook postrouting priority filter", *noting]),
+        *_chain("dnsproxy_input", entering),
+        *_chain(REPLIES_CHAIN, judging),
+        *_chain("dnsproxy_sent", ["type filter hook postrouting priority filter", *noting]),
     ]
 
 

@@ -28,6 +28,7 @@ async def test_the_copy_follows_closely_until_it_has_a_server(tmp_path, monkeypa
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
     monkeypatch.setattr(watching, "QUIET_PAUSE", 0)
+    monkeypatch.setattr(watching, "until_beat", lambda period: period)
     with pytest.raises(InterruptedError):
         await resolved_copy.follow()
     assert list(pauses.values()) == [watching.BRIEF, watching.BRIEF, watching.INTERVAL]

@@ -10,6 +10,7 @@ from helpers.engine.folder import Folder
 from helpers.router.home import document
 
 from dnsproxy.namemanager import plan
+from dnsproxy.namemanager.worklist import Worklist
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire.names import from_text
 
@@ -139,6 +140,20 @@ async def test_an_address_that_leaves_its_cache_just_before_the_edit_leaves_the_
         await site.edit()
         await site.manager.collect()
         assert site.shared() == {("blue4", address(0))}
+
+
+async def test_an_edit_revokes_the_address_of_an_endpoint_that_the_next_edit_has_removed_meanwhile():
+    async with Site({0: {"a.test": "red"}, 1: {"a.test": "blue"}, 2: {"b.test": "red"}}).running() as site:
+        for endpoint in "e0", "e1":
+            site.ask("n.a.test", address(0), who=endpoint)
+        await site.manager.resync()
+    site.fills[0] = {"a.test": "blue"}
+    site.swap("")
+    under_way, site.plan.worklist = site.plan.worklist, Worklist()
+    del site.fills[0]
+    site.swap("")
+    suspects = await site.manager._courier.stepwise(site.plan.suspects_of_edit(under_way))
+    assert [list(keys) for spec, keys in suspects.items() if spec.name == "red4"] == [[address(0)]]
 
 
 async def test_an_endpoint_that_learns_an_address_during_a_long_search_keeps_its_element(monkeypatch):
