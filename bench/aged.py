@@ -3,6 +3,9 @@
 The daemon starts from the stored state of aged_model.py, on a router with real queries and nftables. Its
 clocks move by a second whenever it is idle, so five minutes take only as long as their work. On the node, it
 is the agent of a cluster (aged_cluster.py), whose programs `tools/parts system` installs.
+
+A daemon that has lived through the week also has what is never stored, such as cached answers and the
+addresses that have gone. So the site `grown` starts without a state, and makes the home's lookups of a week.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ HERE = Path(__file__).resolve().parent
 SITES = {
     "empty": Model(1),
     "home": Model(30),
+    "grown": Model(30),
     "smartdns": Model(30),
     "audit": Model(30, is_audited=True),
     "node": Model(110, is_node=True),
@@ -45,6 +49,7 @@ SITES = {
 }
 ROUTER, UPSTREAM = ("10.0.0.1", 53), ("127.0.0.1", 5300)
 SECONDS = 300  # that are measured; each timer of minutes fires at least once
+DAYS, PARTS_OF_DAY = 7, 4  # The lookups of each part of a day are made at one time.
 FLOWS = 100_000
 PATIENCE = 600  # real seconds
 WAKE_UP = b"\0"  # a datagram that is no query
@@ -131,6 +136,11 @@ class Site:
         for numbers in zip(*map(self.model.sites, range(self.model.endpoints)), strict=True):
             self.ask([(device, query(name_of(number), query_type)) for device, number in enumerate(numbers)])
 
+    def send_from_all(self, datagram: bytes, target: tuple[str, int]) -> None:
+        """Have each client send a datagram."""
+        for client in self._clients:
+            client.sendto(datagram, target)
+
     def skip(self, seconds: float, *, waits: bool = True) -> None:
         """Move the daemon's clocks, wake it, and wait until it is idle."""
         self._added[0] += seconds
@@ -195,8 +205,13 @@ def _bound(address: tuple[str, int]) -> socket.socket:
     return sock
 
 
-def daemon_command(site: Site, *, last_release: bool = False, **sections: object) -> list[str]:
-    """Write the settings, policies and state. Return the command for this checkout or the last release."""
+def daemon_command(
+    site: Site, *, last_release: bool = False, is_new: bool = False, **sections: object
+) -> list[str]:
+    """Return the command for this checkout or the last release, and write its settings and policies.
+
+    It gets the state of a week, unless it `is_new`.
+    """
     directory, code = site.directory, HERE.parent
     if last_release:
         (archive,) = code.glob("tests/releases/*/source.tar.xz")  # No other release keeps its code.
@@ -220,6 +235,8 @@ def daemon_command(site: Site, *, last_release: bool = False, **sections: object
     config = directory / "config.yaml"
     config.write_text(json.dumps(settings | (site.cluster.settings if site.cluster else {}) | sections))
     command = [*python, str(HERE / "moved_clock.py"), str(directory / "clock"), "run", "-c", str(config)]
+    if is_new:
+        return command
     if site.cluster:  # An agent loads the addresses of only those pods that its state knows.
         site.start(command)
         site.process.terminate()
@@ -229,17 +246,29 @@ def daemon_command(site: Site, *, last_release: bool = False, **sections: object
     return command
 
 
-def settle(site: Site) -> None:
-    """Let the first scans pass, and ten minutes of the renewals that follow a start."""
+def settle(site: Site, seconds: int = 600) -> None:
+    """Let some scans pass, and then the renewals that are due, for so many seconds at most."""
     for _ in range(3):
         site.skip(301)
     quiet = 0
-    for _ in range(600):
+    for _ in range(seconds):
         forwarded = site.forwarded
         site.skip(1)
         quiet = quiet + 1 if site.forwarded == forwarded else 0
         if quiet == 5:
             return
+
+
+def grow(site: Site) -> None:
+    """Make the lookups of a week. Renewals are paced by the second, so they catch up only once a day."""
+    parts = DAYS * PARTS_OF_DAY
+    for part in range(parts):
+        for lookups in site.model.lookups_in_part(part, parts):
+            site.ask(lookups)
+        site.skip(0)
+        site.skip(24 * HOUR / PARTS_OF_DAY)
+        if (part + 1) % PARTS_OF_DAY == 0:
+            settle(site, HOUR)
 
 
 def everyday(site: Site) -> dict[str, float]:
@@ -308,11 +337,16 @@ def with_flows(site: Site) -> dict[str, float]:
 
 def measure_daemon(name: str, site: Site, *, last_release: bool) -> Iterator[Row]:
     """Yield the rows of one site."""
-    command = daemon_command(site, last_release=last_release)
+    command = daemon_command(site, last_release=last_release, is_new=name in ("empty", "grown"))
     if name == "empty":
-        shutil.rmtree(site.directory / "state")
         site.start(command)
         yield "empty", {MEMORY: Tree(site.process.pid).resident(), AFTER_STATUS: memory_after_status(site)}
+        return
+    if name == "grown":
+        site.start(command)
+        grow(site)
+        figures = everyday(site) | {AFTER_STATUS: memory_after_status(site)}
+        yield "home, grown by lookups", figures | {SCRAPE: request_cost(site, "/metrics")}
         return
     site.start(command)  # This fills the kernel's sets.
     site.process.kill()

@@ -147,6 +147,18 @@ class Model:
                 name = name_of(_random.randrange(10**6, 10**7) if is_visit else _random.randrange(REGULAR))
                 yield from ((endpoint, query(name, A)), (endpoint, query(name, AAAA)))
 
+    def lookups_in_part(self, part: int, parts: int) -> Iterator[list[tuple[int, bytes]]]:
+        """Yield the queries of a part of the devices' week, in lists that have one lookup of each device.
+
+        The part has its share of the visits. Of the lookups for regular names, it has only those of an hour,
+        because further ones would mostly extend leases.
+        """
+        visits = [self.sites(device)[REGULAR:][part::parts] for device in range(self.endpoints)]
+        regular = [_random.choices(range(REGULAR), k=HOUR // 60) for _ in range(self.endpoints)]
+        for numbers in (*zip(*visits, strict=True), *zip(*regular, strict=True)):
+            names = enumerate(map(name_of, numbers))
+            yield [(device, query(name, kind)) for device, name in names for kind in (A, AAAA)]
+
     def store(self, directory: Path) -> None:
         """Write the state that a week leaves behind, in the format of 0.4.0."""
         batch = Batch(whole=True)

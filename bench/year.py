@@ -1,4 +1,4 @@
-"""Whether memory levels off: `python bench/year.py [--last-release] [--devices N] [--days N]`, as root.
+"""Whether memory levels off: `python bench/year.py [OPTION...]`, as root.
 
 The devices of aged_model.py visit new names each day, and the daemon's clocks move by hours at a time.
 Renewals are paced by the second, so they are off, and idle addresses stay for their grace instead.
@@ -43,10 +43,12 @@ def main() -> None:
     add_release_option(parser)
     parser.add_argument("--devices", type=int, default=5)
     parser.add_argument("--days", type=int, default=364)
+    parser.add_argument("--without-conntrack", action="store_true", help="let no scan of connections work")
     options = parser.parse_args()
     with ExitStack() as stack:
         site = Site(stack, Model(options.devices))
-        site.start(daemon_command(site, last_release=options.last_release, **SETTINGS))
+        command = daemon_command(site, last_release=options.last_release, **SETTINGS)
+        site.start(["env", "WITHOUT_CONNTRACK=1", *command] if options.without_conntrack else command)
         megabytes = daily_memory(site, options.days)
         site.process.kill()
     half = options.days // 2
