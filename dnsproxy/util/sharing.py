@@ -1,4 +1,4 @@
-"""Lets equal texts share one object. Use `share` instead of `sys.intern`, which leaks on some Pythons."""
+"""Lets equal values share one object. Use `share` instead of `sys.intern`, which leaks on some Pythons."""
 
 from __future__ import annotations
 
@@ -30,3 +30,9 @@ def _first_of_recent(text: str) -> str:
 
 
 share: Final[Callable[[str], str]] = _first_of_recent if _interning_leaks() else sys.intern  # noqa: TID251
+
+
+@lru_cache(1_024)
+def shared_second(second: int) -> float:
+    """Return a time in whole seconds as the same object that recent callers have got for it."""
+    return float(second)
