@@ -24,10 +24,11 @@ class Question(NamedTuple):
 class Questions:
     """A set of questions. They are in the order in which their names came, and IPv4 is before IPv6."""
 
-    __slots__ = ("_sizes",)
+    __slots__ = ("_removed", "_sizes")
 
     def __init__(self) -> None:
         self._sizes: dict[bytes, int] = {}  # for each name, the sum of the sizes to ask for
+        self._removed = 0  # the number of names that have left this dict
 
     def __bool__(self) -> bool:
         return bool(self._sizes)
@@ -49,9 +50,14 @@ class Questions:
     def discard(self, question: Question) -> None:
         """Remove a question, if it is here."""
         name, size = question
-        if other_sizes := self._sizes.get(name, 0) & ~size:
-            self._sizes[name] = other_sizes
-        else:
-            self._sizes.pop(name, None)
-        if not self._sizes:
-            self._sizes.clear()  # This frees the memory, which deleting single keys does not.
+        sizes = self._sizes.get(name, 0)
+        if not sizes & size:
+            return
+        if sizes != size:  # The name still has its question for the other IP version.
+            self._sizes[name] = sizes - size
+            return
+        del self._sizes[name]
+        self._removed += 1
+        # A dict keeps the memory of its former keys, so it is copied when most of them have gone.
+        if self._removed > len(self._sizes):
+            self._sizes, self._removed = dict(self._sizes), 0

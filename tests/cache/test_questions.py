@@ -1,8 +1,9 @@
 """The compact set of questions, against a plain one."""
 
 import random
+import tracemalloc
 
-from helpers.engine.zombie_world import A, B, C
+from helpers.engine.zombie_world import A, B, C, numbered
 
 from dnsproxy.cache.questions import SIZES, Question, Questions
 
@@ -32,3 +33,19 @@ def test_a_name_keeps_its_place_until_it_has_no_question_left():
     questions.discard(Question(A, 4))
     questions.add(Question(A, 4))
     assert list(questions) == [(B, 16), (C, 4), (A, 4)]
+
+
+def test_its_memory_shrinks_as_the_questions_leave():
+    questions, many = Questions(), [Question(numbered(number), 4) for number in range(2_000)]
+    tracemalloc.start()
+    try:
+        for question in many:
+            questions.add(question)
+        when_full, _ = tracemalloc.get_traced_memory()
+        for question in many[:1_800]:
+            questions.discard(question)
+        when_short, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert when_short < when_full / 4
+    assert list(questions) == many[1_800:]
