@@ -10,6 +10,7 @@ from helpers.router.home import document, native
 from dnsproxy.daemon.moves import STEP, keeping_addresses
 from dnsproxy.proxy.records.audit import record_keys
 from dnsproxy.rules.endpoints import EndpointTable
+from dnsproxy.rules.loading import load
 from dnsproxy.wire import addresses, names
 
 NAME, SERVER = "www.example.com", "198.51.100.99"
@@ -204,3 +205,50 @@ def test_all_records_of_an_endpoint_end_with_its_last_client(clients, stays):
     reload(world, DOCUMENTS.replace("192.0.2.10", clients) + WWW)
     assert {bool(seen.connections(key)) for key in keys} == {stays}
     assert seen.connections("default/other")
+
+
+TV = "clients: [192.0.2.10]\nmode: audit\nallow: [www.example.com]\n"
+
+
+def edit(world, files, change_endpoint=lambda endpoint: endpoint):
+    endpoints, policy = load(files.items())
+    table = EndpointTable(list(map(change_endpoint, endpoints.endpoints[1:])), endpoints.host)
+    with keeping_addresses(world.exchange, world.plan, world.now):
+        world.enforce(replace(world.force, policy=policy, endpoints=table))
+
+
+def record_connection(world, key):
+    world.exchange.seen.connection(key, (addresses.from_text(FIRST), 6, 443), (), world.now, audited=True)
+
+
+def endpoints_with_records(world):
+    return [each.name for each in world.endpoints.endpoints if world.exchange.seen.connections(each.key)]
+
+
+@pytest.mark.parametrize(
+    ("files", "heirs"),
+    [
+        pytest.param({"screen.yaml": TV}, ["screen"], id="renamed"),
+        pytest.param({"screen.yaml": TV, "tv.yaml": TV.replace(".10", ".11")}, ["screen"], id="name reused"),
+        pytest.param({"tv.yaml": TV, "a.yaml": TV}, ["a"], id="a second file"),
+        pytest.param({"tv.yaml": TV, "all.yaml": DOCUMENTS + WWW}, ["ci"], id="an Endpoint"),
+        pytest.param({"lan.yaml": TV.replace(".10", ".0/24")}, [], id="back to its network"),
+    ],
+)
+def test_a_record_follows_its_clients_to_an_endpoint_that_has_no_others(files, heirs):
+    world = Idle()
+    edit(world, {"tv.yaml": TV})
+    record_connection(world, "default/tv")
+    edit(world, files)
+    assert endpoints_with_records(world) == heirs
+
+
+def test_a_record_stays_if_only_the_mac_address_that_was_found_changes():
+    def with_mac(mac):
+        return lambda endpoint: replace(endpoint, macs=(mac,), found_macs=(mac,))
+
+    world = Idle()
+    edit(world, {"tv.yaml": TV}, with_mac(b"\2\0\0\0\0\1"))
+    record_connection(world, "default/tv")
+    edit(world, {"tv.yaml": TV}, with_mac(b"\2\0\0\0\0\2"))
+    assert endpoints_with_records(world) == ["tv"]
