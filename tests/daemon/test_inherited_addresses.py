@@ -252,3 +252,11 @@ def test_a_record_stays_if_only_the_mac_address_that_was_found_changes():
     record_connection(world, "default/tv")
     edit(world, {"tv.yaml": TV}, with_mac(b"\2\0\0\0\0\2"))
     assert endpoints_with_records(world) == ["tv"]
+
+
+def test_inherited_names_go_if_their_endpoint_was_removed_while_no_daemon_ran():
+    world = Idle()
+    inherited = world.exchange.seen.inherited
+    inherited.add("default/removed", MANY_NAMES)
+    list(world.exchange.prune(world.now))
+    assert not inherited.of("default/removed")

@@ -15,7 +15,7 @@ from zlib import crc32
 from dnsproxy.util.stored import skipping_unreadable
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 
 MEMO: Final = "inherited/"
 ROWS: Final = 64  # of an endpoint on disk, so that one lookup does not rewrite a network's 10,000 names
@@ -61,6 +61,11 @@ class InheritedNames:
     def forget(self, endpoint: str) -> None:
         """Drop the names of an endpoint that was removed."""
         self._note_change(endpoint, self._names.pop(endpoint, ()))
+
+    def forget_others(self, present: Container[str]) -> None:
+        """Drop the names of all endpoints that were removed while no daemon ran."""
+        for endpoint in [key for key in self._names if key not in present]:
+            self.forget(endpoint)
 
     def _note_change(self, endpoint: str, names: Iterable[bytes]) -> None:
         self._unsaved.update(_row_of(endpoint, name) for name in names)
