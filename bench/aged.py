@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from aged_cluster import AgedCluster
 
 HERE = Path(__file__).resolve().parent
+LAST_RELEASE = HERE.parent / "tests/releases/8226ed9a/source.tar.xz"  # 0.13.0
 SITES = {
     "empty": Model(1),
     "home": Model(30),
@@ -214,11 +215,8 @@ def daemon_command(
     """
     directory, code = site.directory, HERE.parent
     if last_release:
-        (archive,) = code.glob("tests/releases/*/source.tar.xz")  # No other release keeps its code.
-        subprocess.run(["tar", "-xf", archive, "-C", directory], check=True)
+        subprocess.run(["tar", "-xf", LAST_RELEASE, "-C", directory], check=True)
         code = directory
-        # Without this setting, 0.12.0 would behave as 0.2.0 did.
-        sections = {"defaults": "0.12.0", **sections}
     subprocess.run([sys.executable, "-m", "compileall", "-q", code / "dnsproxy"], check=True)
     python = ["env", f"PYTHONPATH={code}", sys.executable, "-P"]
     (directory / "policy").mkdir()

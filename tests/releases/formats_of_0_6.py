@@ -107,7 +107,7 @@ def read_review(stored):
         yield from _verdicts(load_documents(_settings(root)), "kept.test", "unticked.test")
         review = _review(root)
     for proposal, _ in review.entries:
-        yield f"{proposal.subject} is offered again, and was left out: {proposal.subject in review.omitted}"
+        yield f"{proposal.subject} is offered again, and was left out: {proposal.subject in review.unticked}"
 
 
 def _run_below(root, commands):
