@@ -162,8 +162,12 @@ def _ending_streams(sets: Sequence[UserSet]) -> list[str]:
     for each in sets:
         server = f"{_MATCH[each.version]} saddr"
         accepted += [f"{server} @{each.name}", f"{server} . meta l4proto . th sport @{each.twin}"]
-    accepted += ["ct id @sent_lately", _AWAITS_REFILL]
-    judging = [*(f"{match} accept" for match in accepted), f"ct label set {REFUSED_BIT} drop"]
+    judging = [
+        *(f"{match} accept" for match in (*accepted, _AWAITS_REFILL)),
+        f"ct label set {REFUSED_BIT}",  # A later load must not give the flow more time.
+        "ct id @sent_lately accept",
+        "drop",
+    ]
 
     # An ICMP error has the labels of its connection too, but its state is `related`.
     is_reply = f"{_HAS_LABEL} ct state established ct direction reply meta l4proto != tcp"

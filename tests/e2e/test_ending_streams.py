@@ -104,13 +104,14 @@ def test_a_stream_ends_when_its_name_is_removed(rules):
 
 
 @each_reloaded_ruleset
-def test_a_load_interrupts_no_stream_and_brings_back_none_that_has_ended(rules):
+def test_a_load_interrupts_no_stream_and_prolongs_none_of_a_removed_name(rules):
     with streams(rules) as machine:
         ended = machine.open(DENIED)
         assert 0 < machine.seconds_left() <= 10  # The 20 seconds after a load count too.
+        machine.client.skip_time_after_load()
+        ended[0].send(b"more")
         machine.client.allow_only("kept.example.com")
-        machine.skip_30_seconds()
-        assert not machine.arrives(ended)
+        assert machine.arrives(ended)  # Its last seconds have begun.
 
         machine.client.site.stop()
         machine.client.load()  # The sets are empty now.
