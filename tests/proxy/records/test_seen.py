@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dnsproxy.proxy.records.retention import KEPT
+from dnsproxy.proxy.records.audit import timed_key
+from dnsproxy.proxy.records.retention import AUDIT_KEPT, KEPT
 from dnsproxy.proxy.records.seen import LOOK, Seen
 from dnsproxy.proxy.records.seen_entries import NAMES
 from dnsproxy.proxy.records.seen_rows import MEMO
@@ -150,3 +151,24 @@ def test_an_audit_outlasts_a_start_with_a_clock_that_is_years_ahead(seen):
         entries = *seen.names(CI), *seen.connections(CI), *seen.answers(CI)
         assert [entry.last - entry.first for entry in entries] == [0, 0, 0]
     assert rows(seen, 31 * LOOK, today)[MEMO + CI] is None
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_later_refusal_does_not_shorten_the_record_of_a_timed_audit(restarts):
+    seen = Seen()
+    for key in CI, timed_key(seen, CI):
+        seen.query(key, A, AUDITED, 0.0)
+        seen.connection(key, TARGET, [A] if key == CI else [], 0.0, audited=True)
+    for name, target in (A, TARGET), (B, (TARGET[0], 6, 80)):
+        seen.query(CI, name, NO_RULE, 60.0)
+        seen.connection(CI, target, [], 60.0, audited=False)
+    if restarts:
+        stored, seen = rows(seen, 60.0), Seen()
+        seen.restore(stored, 0.0, KEPT + LOOK)
+
+    for now in KEPT + LOOK, AUDIT_KEPT - LOOK:
+        rows(seen, now)
+        assert [each.name for each in seen.names(CI)] == [A]
+        assert [(each.port, each.names) for each in seen.connections(CI)] == [(443, (A,))]
+    rows(seen, AUDIT_KEPT + LOOK)
+    assert seen.names(CI) == seen.connections(CI) == []
