@@ -48,6 +48,7 @@ FOLDED: Final = 3  # the fewest lines that become one pattern
 MANY: Final = 100  # names of one domain, or addresses without a name; a build uses some dozens
 ASKED: Final = 20  # names of one domain that are asked for and never connected to
 PORTS: Final = 16  # of one name or address
+READABLE: Final = 20  # names that a review offers one by one, although one pattern could stand for them
 RENTED: Final = (  # storage where anybody can have a name, and which the public suffix list lacks
     "storage.googleapis.com", "*.r2.cloudflarestorage.com", "azurecr.io",
     "table.core.windows.net", "queue.core.windows.net", "dfs.core.windows.net",
@@ -219,7 +220,13 @@ def numerous_entries(found: Iterable[Need], reasons: Mapping[str, str]) -> list[
 
     A person who reads them can tell a content network from a leak. Patterns keep that list short.
     """
-    lines = fold(need for need in found if need.subject in reasons and not doubts([need]))
+    numerous = (need for need in found if need.subject in reasons and not doubts([need]))
+    lines: Lines = {}
+    for line, behind in fold(numerous).items():
+        if len(behind) > READABLE:
+            lines[line] = behind
+        else:  # To get a few names that were used, nobody should have to allow all others of their domain.
+            lines |= {(need.subject, need.ports): [need] for need in behind}
     return entries(lines, remark=lambda subjects: f"; {reasons[subjects[0]]}")
 
 

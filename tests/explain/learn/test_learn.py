@@ -17,6 +17,7 @@ from dnsproxy.explain.learn.guesses import PortGuesses
 from dnsproxy.explain.learn.learn import (
     ASKED,
     MANY,
+    READABLE,
     Need,
     Observation,
     allows,
@@ -25,6 +26,7 @@ from dnsproxy.explain.learn.learn import (
     fold,
     lines_for,
     needs,
+    numerous_entries,
 )
 from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.rules.loading import load
@@ -246,6 +248,18 @@ def test_names_that_are_only_asked_for_become_no_pattern_and_many_of_them_get_no
     assert set(doubts.values()) == {
         f"{ASKED + 1} names of example.com, never connected to: they may carry data out"
     }
+
+
+@pytest.mark.parametrize("connected", [3, READABLE + 1])
+def test_among_very_many_lookups_a_few_used_names_are_offered_one_by_one(job, connected):
+    used = [f"used{number}.example.com" for number in range(connected)]
+    for name in used:
+        job.use(name, WEB)
+    for number in range(MANY + 1):
+        job.ask(f"r{number}.example.com")
+    _, doubts = lines_for(job.needs, job.policy, job.endpoint())
+    offered = {proposal.subject for proposal, _ in numerous_entries(job.needs, doubts) if proposal.ports}
+    assert offered == (set(used) if connected <= READABLE else {"*.example.com"})
 
 
 def test_a_port_that_was_only_seen_at_a_shared_address_is_marked_as_a_guess():
