@@ -32,12 +32,12 @@ def usual_destination(state: Daemon, endpoint: Endpoint) -> tuple[bytes, Destina
 async def ask_as(
     state: Daemon, endpoint: Endpoint, source: bytes, name: bytes, patience: float = probe.PATIENCE
 ) -> Reply:
-    """Look a wire name up from an address of an endpoint, and return the reply that it would get.
+    """Look a wire name up as an endpoint, with one of its addresses, and return the reply that it would get.
 
     `why` reports an endpoint from which no query has ever come. Our own query must not hide that silence.
     """
     clients = state.exchange.clients
-    if silent := endpoint.key not in clients.heard:
+    if endpoint.key not in clients.heard:
         # The answer goes into the endpoint's cache, so note which names are there only because of us.
         if sum(map(len, state.probed.values())) >= REMEMBERED:
             state.probed.clear()
@@ -56,7 +56,7 @@ async def ask_as(
         elif addresses := known.addresses(name):
             # The name may be internal to a company, so it must not be sent to any other server.
             return Reply("NOERROR", tuple(sorted(addresses)), reason=NOT_ASKED)
-    reply = await probe.Client(state.exchange, source, state.clock, patience, server).ask(
+    reply = await probe.Client(state.exchange, endpoint.key, source, state.clock, patience, server).ask(
         name, min(endpoint.versions, default=4)
     )
 
@@ -64,7 +64,4 @@ async def ask_as(
     bucket = clients.budgets.bucket(view)
     if reply.reason == probe.OUTDATED and bucket and not bucket.can_spare(name, state.clock()):
         reply = replace(reply, reason="a stale answer, because less than half of the DNS budget is left")
-    if silent:
-        clients.forget(source)
-        clients.heard.discard(endpoint.key)
     return reply

@@ -31,11 +31,16 @@ EDE: Final = 15  # the EDNS option with an Extended DNS Error, RFC 8914
 
 
 class Client:
-    """A client of the exchange, with the packed address `source`; it waits `patience` seconds at most."""
+    """A client of the exchange that belongs to the endpoint `key`; it waits `patience` seconds at most.
+
+    Its packed address `source` does not decide who it is. That may be the first address of a network, which
+    no machine has, and which would be refused as an unknown client wherever MAC addresses count.
+    """
 
     def __init__(
         self,
         exchange: Exchange,
+        key: str,
         source: bytes,
         clock: Callable[[], float],
         patience: float = PATIENCE,
@@ -44,6 +49,7 @@ class Client:
         """`server` is the packed address of the server to ask; empty: the proxy."""
         self._server = server
         self._exchange = exchange
+        self._key = key
         self._source = source
         self._clock = clock
         self._patience = patience
@@ -79,9 +85,11 @@ class Client:
         """Return the answer to a query, or b"" if none comes in time."""
 
         def ask(sink: Sink, *, stream: bool) -> Action | None:
-            return self._exchange.query(
-                wire, self._source, sink, None, self._clock(), stream=stream, server=self._server
-            )
+            exchange, source = self._exchange, self._source
+            client = exchange.clients.stand_in_by_key(self._key, self._server, source, stream=stream)
+            if client is None:  # A reload has removed the endpoint.
+                return None
+            return exchange.query(wire, source, sink, None, self._clock(), stream=stream, client=client)
 
         inbox: asyncio.Queue[bytes] = asyncio.Queue()
         Lookup(ask, inbox.put_nowait).start()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import dns.edns
 import dns.flags
 import dns.message
@@ -23,8 +25,9 @@ class Exchange:
     def __init__(self, answer):
         self.answer = answer
         self.asked = []
+        self.clients = Mock()
 
-    def query(self, wire, source, sink, peer, now, *, stream, server):
+    def query(self, wire, source, sink, peer, now, *, stream, client):
         assert (source, now) == (SOURCE, 7.0)
         query = dns.message.from_wire(wire)
         checked = not query.flags & dns.flags.CD
@@ -37,7 +40,9 @@ class Exchange:
 
 async def asked(answer):
     exchange = Exchange(answer)
-    reply = await Client(exchange, SOURCE, lambda: 7.0, patience=0.01).ask(name("www.example.com"))
+    reply = await Client(exchange, "default/ci", SOURCE, lambda: 7.0, patience=0.01).ask(
+        name("www.example.com")
+    )
     return reply, exchange.asked
 
 
