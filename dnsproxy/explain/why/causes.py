@@ -14,6 +14,7 @@ import json
 import re
 import shlex
 from dataclasses import replace
+from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dnsproxy.explain.entries import homes, server_names
@@ -253,15 +254,26 @@ def _unknown_client(facts: Facts) -> Explanation | None:
     return Explanation(answer, f"{command}   # {caution}")
 
 
-def unknown_client(policy: Policy, address: str, *, sets_only: bool) -> Facts:
-    """Return the facts of an address that no endpoint has, with a policy in short form that could list it."""
+def unknown_client(policy: Policy, address: str, *, sets_only: bool, siblings: Sequence[bytes] = ()) -> Facts:
+    """Return the facts of an address that no endpoint has. `siblings` are the addresses of its machine."""
+    return Facts(client=address, known=False, sets_only=sets_only, place=_files_to_join(policy, siblings))
+
+
+def _files_to_join(policy: Policy, siblings: Sequence[bytes]) -> str:
+    """Return which policies in short form should list an unknown address, or "" if there are none."""
+    networks = [ip_network(address) for address in siblings]
+    of_machine = (each for each in policy.statements if each.clients and each.clients.include_any(networks))
+    if files := {statement.place.file for statement in of_machine}:
+        return " and ".join(sorted(files))
     restricting = [
         statement for statement in policy.statements if statement.clients and statement.default_deny
     ]
     # A policy that lists other machines is likelier to suit it than one for this host alone.
     for_machines = [each for each in restricting if each.clients and each.clients.machines]
-    files = (statement.place.file for statement in for_machines or restricting)
-    return Facts(client=address, known=False, sets_only=sets_only, place=next(files, ""))
+    files = {statement.place.file for statement in for_machines or restricting}
+    if len(files) > 1:  # A guess could give it the names of another network.
+        return "the file that is meant for it"
+    return min(files, default="")
 
 
 def missing_annotations(policy: Policy, endpoint: Endpoint, *, governed: bool) -> Iterator[Evidence]:

@@ -204,7 +204,10 @@ def _as_service(state: Daemon, who: Endpoint, target: Target) -> Target:
 
 def _unknown(state: Daemon, client: str) -> Facts:
     sets_only = enforcement(state, endpoint_gaps=False).mode is Mode.SETS_ONLY
-    return unknown_client(state.plan.policy, client, sets_only=sets_only)
+    macs = state.rulebook.machines.present()
+    own_mac = macs.get(addresses.from_text(client))
+    siblings = [address for address, mac in macs.items() if mac == own_mac]
+    return unknown_client(state.plan.policy, client, sets_only=sets_only, siblings=siblings)
 
 
 def _explained(explanation: Explanation, evidence: Iterable[Evidence] = ()) -> Explained:
