@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from dnsproxy.admin.http import reference_to
 from dnsproxy.admin.rules import RuleRow, rules
 from dnsproxy.admin.sets import sets_with_owner
 from dnsproxy.admin.state import SHORT, TEXT_COST, Row, State, Steps, in_steps
@@ -26,6 +27,8 @@ class EndpointRow(Row):
     `audited` one is in audit mode: what its rules do not allow is recorded, and passes. A container has a
     `workload-id`, which it shares with its replicas and successors. Of its `names`, the `inherited` ones
     have come from its clients' former endpoint, where other devices may have asked for them.
+
+    A request can have the `reference` in place of the ID. It then fails if the endpoint has other clients.
     """
 
     endpoint_id: str
@@ -37,6 +40,7 @@ class EndpointRow(Row):
     ips: int
     zombies: int
     evicted: int
+    reference: str = field(kw_only=True)
     source: str = field(default="files", kw_only=True)
     caveat: str | None = field(default=None, kw_only=True)
     audited: bool = field(default=False, kw_only=True)
@@ -103,6 +107,7 @@ def row(state: State, each: Endpoint) -> EndpointRow:
         ips=0 if cache is None else cache.pairs,
         zombies=0 if zombies is None else len(zombies),
         evicted=0 if zombies is None else zombies.evicted,
+        reference=reference_to(each),
         source=each.source,
         caveat=caveat.answer if caveat else None,
         audited=state.plan.policy.selection(each).audited,

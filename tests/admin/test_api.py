@@ -627,3 +627,33 @@ async def test_dyndns_says_why_it_does_not_send(tmp_path):
         assert (await call("GET", "/v1/domains/none"))[0] == 404
         world.parts.domains.sync = None
         assert await call("GET", "/v1/domains") == (200, [])
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "parameters"),
+    [
+        ("GET", "/v1/policy/draft", {"target": "a.test"}),
+        ("POST", "/v1/policy/draft", {"target": "a.test"}),
+        ("POST", "/v1/grants", {"name": "*.a.test", "seconds": 60}),
+        ("POST", "/v1/audits", {"seconds": 60}),
+        ("GET", "/v1/why", {"target": "a.test"}),
+        ("GET", "/v1/endpoints/{}/entries", {}),
+        ("POST", "/v1/endpoints/{}/audit-mode", {"version": "1"}),
+        ("DELETE", "/v1/endpoints/{}/files", {"version": "1"}),
+    ],
+)
+async def test_a_reference_does_not_follow_the_name_to_another_device(method, path, parameters, tmp_path):
+    world = World()
+    world.configure(directory=tmp_path)
+    async with world.writing(), asking(world, tmp_path) as call:
+
+        async def use(reference):
+            named = {} if "{}" in path else {"endpoint": reference}
+            return await call(method, path.format(reference), **parameters, **named)
+
+        _, first = await call("PUT", "/v1/endpoints/default/tv", addresses="192.0.2.7")
+        _, second = await call("PUT", "/v1/endpoints/default/tv", addresses="192.0.2.8")
+        status, answer = await use(first["reference"])
+        assert status == 404
+        assert answer["error"].startswith("default/tv has other clients than when it was shown")
+        assert (await use(second["reference"]))[0] != 404

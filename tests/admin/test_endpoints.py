@@ -18,6 +18,7 @@ def test_endpoints_with_what_they_have_learned(world):
     found = {row["endpoint-id"]: row for row in rows(endpoints(world.state))}
     assert list(found) == [HOST, CI, WEB]
     assert found[CI] == {
+        "reference": found[CI]["reference"],
         "inherited": 0,
         "neighbours": [],
         "units": [],

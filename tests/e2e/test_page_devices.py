@@ -214,6 +214,18 @@ def test_a_rule_does_not_go_into_the_file_of_a_former_namesake(board, edited, ch
     board.site.dnsproxy("check", "--config", str(board.site.config))
 
 
+def test_an_open_dialog_does_not_follow_the_name_to_another_device(board):
+    board.start(FOR_ALL, endpoint("tv", FIRST))
+    board.ask("www.shut.test")
+    page = board.open()
+    make_rule(board, "www.shut.test")
+    board.edit("endpoints.yaml", endpoint("tv", SECOND))
+    board.requests_so_far()
+    board.act("Save")
+    page.locator("#failure").filter(has_text="has other clients than when it was shown").wait_for()
+    assert list(board.site.policies.glob("saved_*")) == []
+
+
 def test_the_page_names_all_that_get_a_rule_through_an_older_file(board):
     board.start(FOR_ALL, endpoint("tv", FIRST, TV) + endpoint("radio", SECOND, CAMERA))
     board.ask("first.shut.test", "second.shut.test")

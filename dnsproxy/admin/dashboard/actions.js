@@ -119,14 +119,15 @@ function grantName({audit, name, port, check}) {
 
 function showGrants(grants) {
   offerRows("grants", grants.map(each => ({
-    key: each.number, source: each, name: grantName(each), about: `made by ${each.by}`,
+    key: `${each.number} ${referenceTo(each["endpoint-id"])}`, source: {...each, endpoint: referenceTo(each["endpoint-id"])},
+    name: grantName(each), about: `made by ${each.by}`,
     who: short(each["endpoint-id"] ?? "all endpoints"), left: `${Math.ceil(each.seconds / 60)} min`,
     data: {draftable: Boolean(each["endpoint-id"] && nameOf(each))},
   })), {most: Infinity});
 }
 
 async function draftGrant(grant) {
-  const isWanted = newTurn(), endpoint = grant["endpoint-id"], name = `${grant.name}.`;
+  const isWanted = newTurn(), {endpoint} = grant, name = `${grant.name}.`;
   // A grant opens a port for TCP and UDP, and a rule for one of them. The refusal that the grant has settled tells which.
   const settled = grant.port && !grant.check ? await get("/v1/seen", {endpoint, verdict: "denied", allowed: true}) : [];
   const refusal = settled.find(each => each.port === grant.port && each.names.includes(name));

@@ -109,7 +109,7 @@ const clock = new Intl.DateTimeFormat([], {hour: "2-digit", minute: "2-digit", s
 const hours = new Intl.DateTimeFormat([], {hour: "2-digit", minute: "2-digit", hourCycle: "h23"});
 const dates = new Intl.DateTimeFormat([], {month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", hourCycle: "h23"});
 const plain = name => name.length > 1 ? name.replace(/\.(?=$|:[-\w/]+$)/, "") : name;
-const short = endpoint => endpoint.replace(/^default\//, "") || "unknown client";
+const short = endpoint => endpoint.replace(/^default\/|~[0-9a-f]{16}$/g, "") || "unknown client";
 const round = number => number >= 100 || Number.isInteger(number) ? Math.round(number).toLocaleString() : number.toFixed(1);
 const count = (number, one, many) => `${number.toLocaleString()} ${number === 1 ? one : many}`;
 

@@ -4,12 +4,18 @@ let endpoints = [], clients = [];
 let hostnames = new Map();  // by address; null for a device without a name
 let wide = new Set();       // the keys of endpoints that stand for many devices
 let ownAddresses = new Map();  // by the key of an endpoint
+let references = new Map();    // likewise
+
+// A row with a button names its endpoint by a reference, and hands that on to its dialogs. If the name goes to another
+// device, the row ends, and the daemon refuses whatever is still sent for it.
+const referenceTo = key => references.get(key) ?? key;
 
 function takeDevices(lists) {
   forgetFormerClients(lists.endpoints);
   ({endpoints, clients} = lists);
   hostnames = new Map(clients.map(client => [client.address, client.hostname]));
   ownAddresses = new Map(endpoints.map(each => [each["endpoint-id"], [...each.addresses, ...each.neighbours].join(" ")]));
+  references = new Map(endpoints.map(each => [each["endpoint-id"], each.reference]));
   const isNetwork = address => /\/\d+$/.test(address) && !address.endsWith(address.includes(":") ? "/128" : "/32");
   wide = new Set(endpoints.filter(each => each.addresses.some(isNetwork)).map(each => each["endpoint-id"]));
 }
@@ -51,7 +57,7 @@ function showAudited() {
   }
   offerRows("audited", keys.map(key => {
     const latest = [...passed.get(key)].slice(0, 2).join(", ");
-    return {key, name: short(key), about: short(key), facts: latest ? `passed last: ${latest}` : "its traffic passes, and is recorded"};
+    return {key: referenceTo(key), name: short(key), about: short(key), facts: latest ? `passed last: ${latest}` : "its traffic passes, and is recorded"};
   }));
 }
 
@@ -67,7 +73,7 @@ function showEndpoints() {
   found.sort((a, b) => ownNames(b) - ownNames(a));
   setText($("endpoints-count"), found.length > LINES ? `${LINES} of ${found.length}` : found.length);
   offerRows("endpoints", found.map(each => ({
-    key: each["endpoint-id"], name: short(each["endpoint-id"]), tag: tagOf(each),
+    key: each.reference, name: short(each["endpoint-id"]), tag: tagOf(each),
     use: ownNames(each) ? count(ownNames(each), "name", "names") : "nothing yet",
   })));
 }

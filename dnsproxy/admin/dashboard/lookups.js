@@ -128,7 +128,8 @@ function showRefusals() {
   const total = found.length + (lastList.text === searchText() ? lastList.unlisted : 0);
   setText($("refused-count"), found.length > LINES ? `the last ${LINES} of ${total.toLocaleString()}` : found.length || "");
   const rows = found.map(([each, variants]) => ({
-    key: each.key, source: each, target: plain(question(each).target), about: each.target,
+    key: `${referenceTo(each.endpoint)} ${each.target}`, source: {...each, endpoint: referenceTo(each.endpoint)},
+    target: plain(question(each).target), about: each.target,
     count: `${each.count > 1 ? `${each.count.toLocaleString()} ${each.name ? "queries" : "attempts"} · ` : ""}${ago(each.last)}`,
     reason: [askerOf(each), sentBy(each), reasonOf(each), !each.name && isDenied(each) && "a rule denies it", alsoAsked(variants)].filter(Boolean).join(" · "),
     // A grant is for a name, on a port of TCP and UDP. For a ping, it would have to open every port.

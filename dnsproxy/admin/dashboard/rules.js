@@ -4,7 +4,7 @@ const portsText = ports => ports === null ? "all ports" : ports.join(", ").repla
 
 // -- the table ----------------------------------------------------------------------------------------------
 
-let table = null;  // the one that is shown, with the `key` of its endpoint
+let table = null;  // the one that is shown, with the reference to its endpoint as `key`
 
 function describeMode(endpoint) {
   if (endpoint.caveat) return endpoint.caveat;
@@ -72,7 +72,7 @@ async function showEndpoint(key, isWanted = newTurn(), notes = []) {
   $("lookups").hidden = !lookups.length;
   show("lookups", lookups.slice(0, LINES).map((lookup, number) => ({key: number, text: describeLookup(lookup)})));
   return openDialog({
-    about: [...endpoint.addresses.map(each => each.replace(/\/(32|128)$/, "")), ...endpoint.units, ...endpoint.users].join(", ") || key,
+    about: [...endpoint.addresses.map(each => each.replace(/\/(32|128)$/, "")), ...endpoint.units, ...endpoint.users].join(", ") || endpoint["endpoint-id"],
     answer: short(key), lead: lead.join(" "), notes, view: "rules", actions, act: isAudited(endpoint) ? "Review" : "", done: review,
   });
 }

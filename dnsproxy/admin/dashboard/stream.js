@@ -84,10 +84,11 @@ async function getLists({routine} = {}) {
   const askedAt = Date.now();
   const [endpoints, clients, domains, grants, totals] = await Promise.all(
     ["endpoints", "clients", "domains", "grants", "totals"].map(list => get(`/v1/${list}`)));
-  const rules = `${reloadedAt} ${grants.map(grant => grant.number)}`;
+  const rules = `${reloadedAt} ${grants.map(grant => grant.number)} ${endpoints.map(each => each.reference)}`;
   const lists = {endpoints, clients, domains, grants, totals, askedAt}, began = performance.now();
   // The daemon judges each refusal again, and there can be many thousands. So that is repeated after a reload, and when
-  // a grant begins or ends. A lookup or a cluster's policy can settle a refusal too; for those it gets 1 % of the time.
+  // a grant or an endpoint comes or goes. A lookup or a cluster's policy can settle a refusal too; for those it gets 1 %
+  // of the time.
   if (routine && rules === lastSearch.rules && began < lastSearch.validUntil) return {lists};
   const {refused} = await getRefused();
   lastSearch = {rules, validUntil: began + 100 * (performance.now() - began)};
