@@ -169,3 +169,15 @@ async def test_a_timed_audit_is_proposed_only_behind_our_firewall(tmp_path, monk
 async def test_an_audited_endpoint_cannot_return_to_audit_mode(tmp_path):
     with pytest.raises(DnsproxyError, match="no policy of default/ci is enforced"):
         await Site(tmp_path, saved={"allow": ["a.test"], "mode": "audit"}).return_to_audit()
+
+
+@pytest.mark.parametrize("has_others", [True, False])
+async def test_an_entry_for_a_network_is_shared_with_the_endpoints_inside_it(tmp_path, has_others):
+    site = Site(tmp_path)
+    texts = {"/lan.yaml": "clients: [10.0.0.0/8]\nallow: [a.test]\n"}
+    if has_others:
+        texts["/pad.yaml"] = document("Endpoint", "pad", addresses=["10.2.0.5"])
+    endpoints, rules = load(texts.items())
+    site.enforce(replace(site.force, policy=rules, endpoints=endpoints))
+    table = await entry_table.table(site.state, site.state.endpoints().named("default/lan"))
+    assert [row.shared for row in table.entries] == [has_others]
