@@ -313,6 +313,20 @@ def test_the_first_click_on_save_takes_the_range_that_was_typed_just_before(boar
 # -- a device gets its own endpoint -------------------------------------------------------------------------
 
 
+def test_each_device_has_one_row_for_all_its_addresses(board):
+    everybody = document("Endpoint", "home", addresses=["10.0.0.0/8", "::/0"])
+    board.start(FOR_ALL, everybody)
+    board.who_reaches("www.open.test")
+    mac = next(row["mac"] for row in board.site.admin("GET", "/v1/clients") if row["address"] == FIRST)
+    neighbour = "fe80::77", "lladdr", mac, "dev", "client", "nud", "stale"
+    board.site.router.run("ip", "neighbour", "replace", *neighbour)
+    wait_for(lambda: "fe80::77" in str(board.site.admin("GET", "/v1/clients")), "the neighbour")
+    page = board.open(refreshes=False)
+    assert page.locator("#clients-count").text_content() == "2 without their own endpoint"
+    page.get_by_label("Find").fill("fe80::77")
+    assert page.locator("#clients .name").all_text_contents() == ["kitchen"]
+
+
 def test_the_name_of_a_deleted_endpoint_brings_no_record_to_the_next_device(board):
     board.start(SHORT_NETWORK + "deny: [ads.shut.test]\n", HOME)
     board.who_reaches("www.open.test")

@@ -36,8 +36,28 @@ function whoIs({endpoint, client, isOfFormerClient}) {
 
 const hasNewDevice = () => passing.some(({endpoint, client}) => wide.has(endpoint) && !hostnames.has(client));
 
+// Return one client for each device, with all its `addresses`. An IPv6 address joins the first client with its MAC
+// address. IPv4 addresses stay apart, since the devices behind a repeater share one MAC address.
+function groupByDevice(rows) {
+  const rank = ({address}) => address.startsWith("fe80:") ? 2 : address.includes(":") ? 1 : 0;
+  const devices = [], byMac = new Map();
+  for (const client of [...rows].sort((a, b) => rank(a) - rank(b))) {
+    // A link-local address may belong to another endpoint than the rest, but no traffic is forwarded from it.
+    const first = byMac.get(client.mac), isSameEndpoint = first?.["endpoint-id"] === client["endpoint-id"];
+    if (first && (rank(client) === 2 || rank(client) === 1 && isSameEndpoint)) {
+      first.addresses.push(client.address);
+      first.names = [...new Set([...first.names, ...client.names])];
+      if (client["last-time"] > first["last-time"]) first["last-time"] = client["last-time"];
+      continue;
+    }
+    devices.push({...client, addresses: [client.address]});
+    if (client.mac && !first) byMac.set(client.mac, devices.at(-1));
+  }
+  return devices;
+}
+
 function showClients() {
-  const found = clients.filter(client => wanted(client.hostname, client.address, client.mac, client["endpoint-id"], ...client.names));
+  const found = groupByDevice(clients).filter(client => wanted(client.hostname, ...client.addresses, client.mac, client["endpoint-id"], ...client.names));
   setText($("clients-count"), `${found.length > LINES ? `${LINES} of ` : ""}${found.length} without their own endpoint`);
   offerRows("clients", found.map(client => ({
     key: `${client.address} ${client.mac}`, source: client, name: client.hostname || client.address, about: client.address,
