@@ -157,6 +157,15 @@ def test_no_button_moves_by_itself_whatever_the_daemon_reports(board, width):
     assert page.locator(".pinned").first.evaluate("header => header.scrollHeight <= header.clientHeight")
 
 
+def test_the_button_counts_more_new_rows_than_a_list_shows(board):
+    board.start()
+    board.ask(*(f"old{number}.shut.test" for number in range(70)))
+    page = board.open(refreshes=False)
+    board.ask(*(f"new{number}.shut.test" for number in range(310)))
+    board.requests_so_far()
+    page.get_by_role("button", name="310 new").wait_for()
+
+
 def test_the_keyboard_keeps_its_place_after_each_action(board):
     board.start(FOR_ALL, endpoint("tv", FIRST) + endpoint("radio", SECOND))
     board.ask("a.shut.test", "b.shut.test")

@@ -136,7 +136,7 @@ function showRefusals() {
     data: {stranger: !each.endpoint, grantable: Boolean(nameOf(each) && (each.name || /^(tcp|udp)$/.test(each.protocol))), denied: isDenied(each)},
   }));
   // In a flood, the daemon lists only the latest refusals, and the one that the user aims at may not be among them.
-  offerRows("refused", rows, {partial: lastList.unlisted > 0});
+  offerRows("refused", rows, {partial: lastList.unlisted > 0, total});
 }
 
 // A rule would be for the whole endpoint, so the line names it beside the device that asked last.

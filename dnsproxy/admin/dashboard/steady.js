@@ -15,7 +15,8 @@
 const offers = new Map();  // by section: the rows that a refresh would show, and what has changed
 
 // Bring a list up to date without moving anything. A row that is missing has ended, unless the rows are `partial`.
-function offerRows(section, rows, {partial = false, most = LINES} = {}) {
+// The `total` then includes the missing ones.
+function offerRows(section, rows, {partial = false, most = LINES, total = rows.length} = {}) {
   const present = new Map(rows.map(row => [String(row.key), row])), shown = new Set();
   let isStale = false;
   for (const element of listOf(section).children) {
@@ -25,8 +26,11 @@ function offerRows(section, rows, {partial = false, most = LINES} = {}) {
     if (row || !partial) element.dataset.ended = !row;
     isStale ||= !row || hasOtherText(element, row);
   }
-  const first = rows.slice(0, most);
-  offers.set(section, {rows: first, isStale, added: first.filter(row => !shown.has(String(row.key))).length});
+  const first = rows.slice(0, most), shownTotal = offers.get(section)?.shownTotal ?? 0;
+  let added = first.filter(row => !shown.has(String(row.key))).length;
+  // If new rows fill the whole list, there may be more behind them.
+  if (added === most) added = Math.max(added, total - shownTotal);
+  offers.set(section, {rows: first, isStale, added, total, shownTotal});
   showOffer();
 }
 
@@ -40,7 +44,7 @@ const pinned = () => [...document.querySelectorAll(".pinned")];
 function showOffer() {
   const all = [...offers.values()], added = all.reduce((sum, each) => sum + each.added, 0);
   const isCutOff = pinned().some(element => element.scrollHeight > element.clientHeight + 1);
-  setText($("refresh"), added ? `${added} new` : "Refresh");
+  setText($("refresh"), added ? `${added.toLocaleString()} new` : "Refresh");
   $("refresh").hidden = !(added || isCutOff || all.some(each => each.isStale));
 }
 
@@ -51,7 +55,7 @@ function refresh() {
     for (const element of listOf(section).children) element.dataset.ended = false;
     if ($(section).matches(".optional")) $(section).hidden = !offer.rows.length;
     if (offer.added) listOf(section).scrollTop = 0;
-    Object.assign(offer, {added: 0, isStale: false});
+    Object.assign(offer, {added: 0, isStale: false, shownTotal: offer.total});
   }
   pinHeights();
   markButtons();
