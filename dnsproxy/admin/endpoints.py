@@ -44,6 +44,8 @@ class EndpointRow(Row):
     source: str = field(default="files", kw_only=True)
     caveat: str | None = field(default=None, kw_only=True)
     audited: bool = field(default=False, kw_only=True)
+    has_policy: bool = field(default=False, kw_only=True)
+    blocks: bool = field(default=False, kw_only=True)  # An enforced policy denies some names or addresses.
     timed_audit: bool = field(default=False, kw_only=True)  # `dnsproxy audit` runs for it
     workload_id: str | None = field(default=None, kw_only=True)
     units: list[str] = field(default_factory=list, kw_only=True)
@@ -97,6 +99,7 @@ def row(state: State, each: Endpoint) -> EndpointRow:
     goes_around = each.caveat is not None and each.caveat.gap
     prefixes = () if each.is_local else each.prefixes
     inherited = state.exchange.seen.inherited.of(each.key)
+    selection = state.plan.policy.selection(each)
     return EndpointRow(
         endpoint_id=each.key,
         labels=dict(each.labels),
@@ -110,8 +113,10 @@ def row(state: State, each: Endpoint) -> EndpointRow:
         reference=reference_to(each),
         source=each.source,
         caveat=caveat.answer if caveat else None,
-        audited=state.plan.policy.selection(each).audited,
-        timed_audit=state.plan.policy.selection(each).has_timed_audit,
+        audited=selection.audited,
+        has_policy=bool(selection.statements),
+        blocks=selection.refuses_names or bool(selection.connections.enforced.denied),
+        timed_audit=selection.has_timed_audit,
         workload_id=state.exchange.seen.workloads.keys.get(each.key),
         units=list(each.units),
         users=[user.name for user in each.users],

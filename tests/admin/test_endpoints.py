@@ -19,6 +19,8 @@ def test_endpoints_with_what_they_have_learned(world):
     assert list(found) == [HOST, CI, WEB]
     assert found[CI] == {
         "reference": found[CI]["reference"],
+        "has-policy": True,
+        "blocks": False,
         "inherited": 0,
         "neighbours": [],
         "units": [],
@@ -50,3 +52,13 @@ def test_a_machine_is_listed_with_its_mac_address():
     )
     addresses = {row["endpoint-id"]: row["addresses"] for row in rows(endpoints(world.state))}
     assert addresses["default/tv"] == ["02:00:00:00:00:20"]
+
+
+@pytest.mark.parametrize(
+    ("spec", "blocks"),
+    [("deny: [ads.test]", True), ("deny: [192.0.2.1]", True), ("deny: [ads.test]\nmode: audit", False)],
+)
+def test_an_endpoint_with_only_a_block_list_has_a_policy(spec, blocks):
+    world = World(f"clients: [10.0.0.0/8]\n{spec}\n")
+    found = {row["endpoint-id"]: (row["has-policy"], row["blocks"]) for row in rows(endpoints(world.state))}
+    assert found == {HOST: (False, False), "default/policies": (True, blocks)}

@@ -84,7 +84,8 @@ function showAudited() {
 function tagOf(endpoint) {
   if (isAudited(endpoint)) return "audited";
   if (endpoint.restricted) return "";
-  return endpoint.caveat ? "not restricted" : "no policy";
+  if (endpoint.blocks && !endpoint.caveat) return "block list";
+  return endpoint.caveat || endpoint["has-policy"] ? "not restricted" : "no policy";
 }
 
 function showEndpoints() {
