@@ -101,6 +101,14 @@ class OfEndpoint(Parameters):
     endpoint: _Client | None = None
 
 
+class OfClients(OfEndpoint):
+    """The clients to list."""
+
+    own: Annotated[
+        Literal["true", "false"], Field(description="also those with a host name and their own endpoint")
+    ] = "false"
+
+
 class OfLists(Parameters):
     """How to show the lists that policies name."""
 

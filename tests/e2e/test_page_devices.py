@@ -468,6 +468,16 @@ def test_a_device_is_found_by_its_address_and_keeps_its_rules_at_a_new_one(board
         move("10.1.0.77", FIRST)
 
 
+def test_a_device_with_its_own_endpoint_is_found_by_its_lease_name(board):
+    board.start(FOR_ALL, endpoint("tv", FIRST) + endpoint("radio", SECOND))
+    board.who_reaches("www.shut.test")
+    page = board.open()
+    page.get_by_label("Find").fill("kitchen")
+    board.row("askers", "www.shut.test").wait_for()
+    assert page.locator("#endpoints button").all_text_contents() == ["tv"]
+    assert (page.locator("#refused li").count(), page.locator("#clients li").count()) == (1, 0)
+
+
 # -- reviews ------------------------------------------------------------------------------------------------
 
 AUDITED_CLIENT = endpoint("client", FIRST, "{app: test}") + endpoint("other", SECOND, "{app: strict}")

@@ -3,7 +3,7 @@
 let endpoints = [], clients = [];
 let hostnames = new Map();  // by address; null for a device without a name
 let wide = new Set();       // the keys of endpoints that stand for many devices
-let ownAddresses = new Map();  // by the key of an endpoint
+let searchWords = new Map();   // the addresses and host names of each endpoint, by its key
 let references = new Map();    // likewise
 
 // A row with a button names its endpoint by a reference, and hands that on to its dialogs. If the name goes to another
@@ -12,9 +12,11 @@ const referenceTo = key => references.get(key) ?? key;
 
 function takeDevices(lists) {
   forgetFormerClients(lists.endpoints);
-  ({endpoints, clients} = lists);
-  hostnames = new Map(clients.map(client => [client.address, client.hostname]));
-  ownAddresses = new Map(endpoints.map(each => [each["endpoint-id"], [...each.addresses, ...each.neighbours].join(" ")]));
+  endpoints = lists.endpoints;
+  clients = lists.clients.filter(client => !client["has-own-endpoint"]);
+  hostnames = new Map(lists.clients.map(client => [client.address, client.hostname]));
+  searchWords = new Map(endpoints.map(each => [each["endpoint-id"], [...each.addresses, ...each.neighbours]]));
+  for (const client of lists.clients) if (client["has-own-endpoint"]) searchWords.get(client["endpoint-id"])?.push(client.hostname);
   references = new Map(endpoints.map(each => [each["endpoint-id"], each.reference]));
   const isNetwork = address => /\/\d+$/.test(address) && !address.endsWith(address.includes(":") ? "/128" : "/32");
   wide = new Set(endpoints.filter(each => each.addresses.some(isNetwork)).map(each => each["endpoint-id"]));
@@ -70,7 +72,7 @@ const isAudited = endpoint => endpoint.restricted && (endpoint.audited || endpoi
 
 // What passes in audit mode is no refusal, and needs no decision of its own. So an endpoint has one line for all of it.
 function showAudited() {
-  const keys = endpoints.filter(isAudited).map(each => each["endpoint-id"]).filter(key => wanted(key, ownAddresses.get(key)));
+  const keys = endpoints.filter(isAudited).map(each => each["endpoint-id"]).filter(key => wanted(key, ...searchWords.get(key)));
   const passed = new Map(keys.map(key => [key, new Set()]));
   for (const {endpoint, verdict, lookup, isOfFormerClient} of passing) {
     if (verdict === "audited" && lookup && !isOfFormerClient) passed.get(endpoint)?.add(lookup);
@@ -89,7 +91,7 @@ function tagOf(endpoint) {
 }
 
 function showEndpoints() {
-  const found = endpoints.filter(each => wanted(each["endpoint-id"], ...each.addresses, ...each.neighbours, ...each.units, ...each.users, ...Object.values(each.labels)));
+  const found = endpoints.filter(each => wanted(each["endpoint-id"], ...searchWords.get(each["endpoint-id"]), ...each.units, ...each.users, ...Object.values(each.labels)));
   const ownNames = each => each.names - each.inherited;
   found.sort((a, b) => ownNames(b) - ownNames(a));
   setText($("endpoints-count"), found.length > LINES ? `${LINES} of ${found.length}` : found.length);

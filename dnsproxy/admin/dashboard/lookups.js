@@ -124,7 +124,7 @@ function refusedLines() {
 
 function showRefusals() {
   const found = refusedLines().filter(([each, variants]) =>
-    wanted(each.endpoint, whoIs(each), each.client, each.clients?.join(" "), ownAddresses.get(each.endpoint), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
+    wanted(each.endpoint, whoIs(each), each.client, each.clients?.join(" "), searchWords.get(each.endpoint)?.join(" "), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
   const total = found.length + (lastList.text === searchText() ? lastList.unlisted : 0);
   setText($("refused-count"), found.length > LINES ? `the last ${LINES} of ${total.toLocaleString()}` : found.length || "");
   const rows = found.map(([each, variants]) => ({

@@ -22,7 +22,7 @@ async function search() {
   refresh();
   if (!text) return;
   // The daemon's traces have the address of a device, and not its name.
-  const devices = clients.filter(({hostname}) => wanted(hostname)).slice(0, TOP).map(({address}) => address);
+  const devices = [...hostnames].filter(([, hostname]) => wanted(hostname)).slice(0, TOP).map(([address]) => address);
   const answers = await Promise.all([text, ...devices].map(text => get("/v1/askers", {text})));
   const distinct = new Map(answers.flat().map(row => [`${row["endpoint-id"]} ${row.client} ${row.subject}`, row]));
   const found = [...distinct.values()].sort((a, b) => (b.time ?? "").localeCompare(a.time ?? "")).slice(0, LINES);

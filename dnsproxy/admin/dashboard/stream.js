@@ -83,7 +83,7 @@ async function followState(signal) {
 async function getLists({routine} = {}) {
   const askedAt = Date.now();
   const [endpoints, clients, domains, grants, totals] = await Promise.all(
-    ["endpoints", "clients", "domains", "grants", "totals"].map(list => get(`/v1/${list}`)));
+    ["endpoints", "clients?own=true", "domains", "grants", "totals"].map(list => get(`/v1/${list}`)));
   const rules = `${reloadedAt} ${grants.map(grant => grant.number)} ${endpoints.map(each => each.reference)}`;
   const lists = {endpoints, clients, domains, grants, totals, askedAt}, began = performance.now();
   // The daemon judges each refusal again, and there can be many thousands. So that is repeated after a reload, and when
