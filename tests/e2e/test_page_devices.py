@@ -292,6 +292,11 @@ def test_saved_is_said_only_once_the_device_reaches_the_name(board):
     board.act_and_close("Make a rule", "Save")
     assert ("Saved" in notice(board), board.who_reaches("nas.shut.test")) == (True, ["client"])
 
+    # A grant cannot open that address for the other device, and its notice names the button that can.
+    board.requests_so_far()
+    board.button("refused", "radio", "Allow").click()
+    page.locator("#notice").filter(has_text="which no grant opens. Click Make a rule instead.").wait_for()
+
 
 def test_a_grant_becomes_a_rule_only_once(board):
     board.start(FOR_ALL, endpoint("tv", FIRST) + endpoint("radio", SECOND))

@@ -95,7 +95,12 @@ const nameOf = ({name, shown, names = []}) => (name ? [name] : shown === undefin
 async function allow(row) {
   const {endpoint, port} = row, wish = {endpoint, name: plain(nameOf(row)), seconds: GRANT};
   // Without the check that the port has, the grant would open every site on the address.
-  const answer = await ask("POST", "/v1/grants", port ? {...wish, port, check: "policy"} : wish), made = await answer.json();
+  const answer = await ask("POST", "/v1/grants", port ? {...wish, port, check: "policy"} : wish).catch(error => {
+    // For a private address, the daemon advises editing a policy, which the next button does.
+    error.message = error.message.replace(/(?<=which no grant opens): add .*/, ". Click Make a rule instead.");
+    throw error;
+  });
+  const made = await answer.json();
   tell([`${short(endpoint)} may reach ${made.name} for ten minutes.`, ...made.notes, ...warnings(answer)].join("\n"));
   share(await getLists());
 }
