@@ -1,7 +1,7 @@
 # Build the image from the Dockerfile, and push it where the nodes can pull it.
 image:
   repository: localhost/dnsproxy
-  # Defaults to the version of the chart. The image must be 0.13.0 or later. The chart refuses an older
+  # Defaults to the version of the chart. The image must be newer than 0.12. The chart refuses an older
   # tag, but cannot tell the version of an image that is pinned by digest.
   tag: ""
   pullPolicy: IfNotPresent
