@@ -9,7 +9,7 @@ from helpers.policies.machine_walk import NAMES, TUNNEL, Machine
 from helpers.router.home import document, native
 from helpers.router.sites import ask_admin, open_connection
 from helpers.router.two_links import REPEATER, TARGETS, two_links
-from releases.scenario import with_code_of
+from releases.scenario import RELEASE_0_13, with_code_of
 
 pytestmark = pytest.mark.kernel
 
@@ -381,7 +381,7 @@ def test_0_13_0_starts_again_beside_the_rules_for_a_parted_file_with_found_machi
     wait_for(lambda: names_of(router, guest, 6) == [A], "the machine of the part")
     router.stop()
     router.log.unlink()
-    router.start(patch=with_code_of("8226ed9a", tmp_path))
+    router.start(patch=with_code_of(RELEASE_0_13, tmp_path))
     wait_for(router.is_enforcing, "the rules of that release")
     assert names_of(router, tv) == names_of(router, guest) == [A]
 
@@ -399,7 +399,7 @@ def test_what_0_13_0_has_stored_under_a_numbered_name_reaches_its_own_clients(
     )
     for name, text in texts.items():
         (router.policies / name).write_text(text)
-    router.start(patch=with_code_of("8226ed9a", tmp_path))
+    router.start(patch=with_code_of(RELEASE_0_13, tmp_path))
     assert {"default/inventory-2", "default/inventory-3"} <= router.endpoints()
     assert [
         router.resolves(guest, 4, A),

@@ -8,7 +8,7 @@ from helpers.patience import wait_for
 from helpers.router import sites
 from helpers.router.home import ask, connects, document
 from helpers.variants import exhaustive_after
-from releases.scenario import with_last_code
+from releases.scenario import RELEASE_0_12, with_code_of
 
 pytestmark = pytest.mark.kernel
 
@@ -237,7 +237,12 @@ def test_lost_settings_leave_the_rules_in_the_kernel(site, rest):
     assert "truncated" not in command(site, "check").stderr
 
 
-def test_the_copy_of_the_last_release_opens_with_all_that_is_now_an_error(site, tmp_path):
+def start_0_12_0(site, folder):
+    site.amend(defaults=RELEASE_0_12.version)  # Without this line, it would behave as 0.2.0 did.
+    start(site, patch=with_code_of(RELEASE_0_12, folder))
+
+
+def test_the_copy_of_0_12_0_opens_with_all_that_is_now_an_error(site, tmp_path):
     selector = {"matchLabels": {"app": "tv"}}
     icmps = [{"toCIDR": ["192.0.2.53/32"], "icmps": [{"fields": [{"type": "Ping"}]}]}]
     tolerated = (
@@ -253,7 +258,7 @@ def test_the_copy_of_the_last_release_opens_with_all_that_is_now_an_error(site, 
     }
     write(site, left_out)
     write(site, {"policy.yaml": tolerated, "sets.conf": TWO_SETS, "more.json": as_json(policy())[:-9]})
-    start(site, patch=with_last_code(site, tmp_path))
+    start_0_12_0(site, tmp_path)
     assert is_restricted(site)
     site.stop()
 
@@ -262,10 +267,10 @@ def test_the_copy_of_the_last_release_opens_with_all_that_is_now_an_error(site, 
     assert is_restricted(site)
 
 
-def test_an_empty_selector_of_the_last_release_costs_a_host_no_dns(site, tmp_path):
+def test_an_empty_selector_of_0_12_0_costs_a_host_no_dns(site, tmp_path):
     site.amend(listen=["127.0.0.1:53"], firewall={"inside": []})
     write(site, {"endpoints.yaml": None, "policy.yaml": FOR_ALL})
-    start(site, patch=with_last_code(site, tmp_path))
+    start_0_12_0(site, tmp_path)
     site.stop()
 
     site.start()

@@ -17,7 +17,7 @@ from helpers.patience import PATIENCE, wait_for
 from helpers.router import unit_site
 from helpers.router.home import ask, connects, document, native
 from helpers.router.sites import mac_of, site
-from releases.scenario import with_last_code
+from releases.scenario import LAST_RELEASE, with_code_of
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -426,7 +426,7 @@ def test_a_crash_at_any_step_of_a_switch_leaves_one_policy_and_the_next_start_no
         return "tcp drop" in chain
 
     old, new = [("b.one.test", 80)], [("b.one.test", 443)]
-    code = with_last_code(place, place.directory) if is_upgrade else ""
+    code = with_code_of(LAST_RELEASE, place.directory) if is_upgrade else ""
     # Strangers get no reset while a network changes, and a crash can leave that rule behind too.
     new_lan = LAN.replace("/8", "/9") if is_upgrade else LAN
     crashes_with_a_copy = crashes_with_a_drop = 0

@@ -11,7 +11,7 @@ from helpers.engine.tls_hello import hello
 from helpers.patience import PATIENCE, wait_for
 from helpers.router.sites import ENDPOINTS, open_connection, site
 from helpers.router.unit_site import ADDRESS, ALICE, WEB, command, look_up, udp_socket, unit_site
-from releases.scenario import with_last_code
+from releases.scenario import LAST_RELEASE, with_code_of
 
 pytestmark = pytest.mark.kernel
 
@@ -228,7 +228,7 @@ def test_the_last_release_keeps_the_audit_and_the_grants(gateway, tmp_path):
     grants = gateway.admin("GET", "/v1/grants")
     gateway.stop()
     gateway.log = gateway.directory / "release.log"
-    gateway.start(patch=with_last_code(gateway, tmp_path))
+    gateway.start(patch=with_code_of(LAST_RELEASE, tmp_path))
     kept = gateway.admin("GET", "/v1/grants")
     assert [(row["number"], row["name"]) for row in kept] == [(row["number"], row["name"]) for row in grants]
     assert len(kept) == 2

@@ -9,7 +9,7 @@ from helpers.guides.sets_guide import blocks
 from helpers.patience import wait_for
 from helpers.router.restricted_host import ADDRESSES, SETS, restricted_host
 from helpers.router.shipped_rules import carries_data
-from releases.scenario import with_code_of
+from releases.scenario import RELEASE_0_13, with_code_of
 
 pytestmark = pytest.mark.kernel
 
@@ -152,7 +152,7 @@ def test_the_way_back_to_0_13_0_leaves_no_port_open_that_a_name_has_lost(host, t
     del settings["sets"]["with_ports"]
     site.stop()
     site.config.write_text(yaml.safe_dump(settings))
-    site.start(patch=with_code_of("8226ed9a", tmp_path))
+    site.start(patch=with_code_of(RELEASE_0_13, tmp_path))
     host.await_refill()
     assert (host.open_services(ONE), host.open_services(ADDRESSES["two"][0])) == (ALL, set())
     assert [

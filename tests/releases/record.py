@@ -41,11 +41,8 @@ def record(commit, checkout, folder):
     subprocess.run(["tar", "-xC", checkout], input=archive, check=True)
     release, daemon = HERE / commit, Daemon(folder, checkout, state=with_preload(folder))
     release.mkdir(exist_ok=True)
-    # A checkout may lack the history, so the code that test_take_over.py runs is kept too.
-    # tests/system/test_chart.py also installs the chart. Only the last release needs these archives.
+    # A checkout may lack the history, so the code and the chart are kept for the tests of an upgrade.
     for name, folder_in_git in (("source", "dnsproxy"), ("chart", "config/helm")):
-        for outdated in HERE.glob(f"*/{name}.tar.xz"):
-            outdated.unlink()
         kept = subprocess.check_output(["git", "archive", commit, folder_in_git], cwd=HERE.parents[1])
         (release / f"{name}.tar.xz").write_bytes(lzma.compress(kept, preset=9))
     for script, recording in RECORDINGS.items():

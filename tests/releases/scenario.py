@@ -11,6 +11,7 @@ import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from typing import NamedTuple
 from unittest.mock import patch
 
 import dns.message
@@ -22,9 +23,28 @@ from helpers.router.sites import ask_admin
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parent.name for path in HERE.glob("*/state.db.gz"))
-# This release has its code and its chart here, for the tests of an upgrade and of the way back. 0.13.0 has
-# its code too, for the names that it gave to the clients of short files.
-LAST_RELEASE, LAST_VERSION = "6f84f1fd", "0.12.0"
+
+
+class Release(NamedTuple):
+    """A release that has its code and its chart here, for the tests of an upgrade and of the way back."""
+
+    commit: str
+    version: str
+
+    @property
+    def source(self):
+        return HERE / self.commit / "source.tar.xz"
+
+    @property
+    def chart(self):
+        return HERE / self.commit / "chart.tar.xz"
+
+
+# It was the last one with the setting `defaults`, with other units for a boot, and with tolerated errors.
+RELEASE_0_12 = Release("6f84f1fd", "0.12.0")
+# It gave other names to the clients of short files, and its sets had no twins.
+RELEASE_0_13 = Release("8226ed9a", "0.13.0")
+LAST_RELEASE = RELEASE_0_13
 
 FILES = {
     "zone": """
@@ -82,22 +102,11 @@ def extract(archive, folder):
     subprocess.run(["tar", "-xC", folder], input=lzma.decompress(archive.read_bytes()), check=True)
 
 
-def unpack_last_code(folder):
-    """Put the package of the last release into a folder."""
-    extract(HERE / LAST_RELEASE / "source.tar.xz", folder)
-
-
 def with_code_of(release, folder):
-    """Return the patch with which `site.start` runs a release that has its code here."""
-    extract(HERE / release / "source.tar.xz", folder)
-    return f"import sys; sys.path.insert(0, {str(folder)!r})"
-
-
-def with_last_code(site, folder):
-    """Prepare a site for the last release, and return the patch with which `site.start` runs that release."""
-    site.amend(defaults=LAST_VERSION)  # Without this line, it would behave as 0.2.0 did.
-    first_in_path = with_code_of(LAST_RELEASE, folder)
-    return f"{first_in_path}; import dnsproxy; assert dnsproxy.__version__ == {LAST_VERSION!r}"
+    """Unpack a release into a folder, and return the patch with which `site.start` runs it."""
+    extract(release.source, folder)
+    first_in_path = f"import sys; sys.path.insert(0, {str(folder)!r})"
+    return f"{first_in_path}; import dnsproxy; assert dnsproxy.__version__ == {release.version!r}"
 
 
 def with_preload(folder):

@@ -34,7 +34,7 @@ from helpers.router.home import (
     outcome,
 )
 from helpers.router.two_sites import BAD, GOOD, LARGE, curl, request
-from releases.scenario import LAST_VERSION, unpack_last_code
+from releases.scenario import LAST_RELEASE, extract
 
 from dnsproxy import __version__
 
@@ -146,8 +146,7 @@ def repeating(machine, clients):
 def start_release(network, *options):
     checkout = network.directory / "release"
     checkout.mkdir(exist_ok=True)
-    unpack_last_code(checkout)
-    network.amend(defaults=LAST_VERSION)  # Without this line, it would behave as 0.2.0 did.
+    extract(LAST_RELEASE.source, checkout)
     command = ("env", "-C", str(checkout), sys.executable, "-m", "dnsproxy", "run", "-c", str(network.config))
     network.proxy = network.router.popen(*command, *options, log=network.log)
     network.await_log("ready")
@@ -159,7 +158,7 @@ def test_no_forbidden_packet_passes_and_nothing_allowed_fails():
         network.configure(POLICY)
         network.world.run("nft", "-f", "-", stdin=WATCH)
         release = start_release(network)
-        assert network.admin("GET", "/v1/status")["version"] != __version__
+        assert network.admin("GET", "/v1/status")["version"] == LAST_RELEASE.version
         assert ask(network.app, "first.good.test", PROXY) == BY_UPSTREAM
         clients = {forbidden_packets(): 0.001, allowed_connections(network.listener): 0.005}
         for server, transport in itertools.product(ANSWERS, ("udp", "one udp flow", "tcp")):

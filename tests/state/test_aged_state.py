@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from helpers.patience import PATIENCE
-from releases.scenario import HERE, extract, unpack_last_code
+from releases.scenario import HERE, LAST_RELEASE, extract
 
 OURS = HERE.parents[1]
 
@@ -48,6 +48,6 @@ def test_the_aged_state_of_a_killed_0_4_0_opens_whole(tmp_path):
 
 
 def test_the_last_release_opens_our_aged_state(tmp_path):
-    unpack_last_code(tmp_path)
+    extract(LAST_RELEASE.source, tmp_path)
     age_and_kill(OURS, tmp_path, seed=1)
     assert opens_whole(tmp_path, tmp_path)

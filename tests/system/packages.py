@@ -2,10 +2,8 @@
 
 import re
 import sys
-import tarfile
 from pathlib import Path
 
-from releases.scenario import LAST_RELEASE
 from system.box import require, run
 from system.cache import cached, debian
 from system.systemd import PACKAGES, TREE
@@ -14,7 +12,6 @@ from dnsproxy import __version__
 
 NAME = "dnsproxy-egress"
 NEWER = f"{__version__}+1"
-LAST_SOURCE = TREE / "tests/releases" / LAST_RELEASE / "source.tar.xz"
 # In a box. Docker would speak plain HTTP to a loopback address.
 REGISTRY_ADDRESS = "192.0.2.1"
 REGISTRY = f"{REGISTRY_ADDRESS}:5000"
@@ -69,15 +66,8 @@ def newer_deb():
     return cached("newer-deb", package, make) / "newer.deb"
 
 
-def last_version():
-    """Return the version of the last release."""
-    with tarfile.open(LAST_SOURCE) as source:
-        text = source.extractfile("dnsproxy/__init__.py").read().decode()
-    return re.search('__version__ = "(.*)"', text)[1]
-
-
-def last_deb():
-    """Return a package with the program of the last release. Its libraries and dpkg's scripts are today's."""
+def released_deb(release):
+    """Return a package with the program of a release. Its libraries and dpkg's scripts are today's."""
     package = deb()
 
     def make(folder):
@@ -85,12 +75,12 @@ def last_deb():
         site, control = root / f"usr/lib/{NAME}/site", root / "DEBIAN/control"
         run("dpkg-deb", "--raw-extract", package, root)
         run("rm", "-r", site / "dnsproxy", root / "DEBIAN/md5sums")
-        run("tar", "--extract", "--file", LAST_SOURCE, "--directory", site)
-        control.write_text(re.sub("(?m)^Version: .*", f"Version: {last_version()}", control.read_text()))
-        run("dpkg-deb", "-Znone", "--root-owner-group", "--build", root, folder / "last.deb")
+        run("tar", "--extract", "--file", release.source, "--directory", site)
+        control.write_text(re.sub("(?m)^Version: .*", f"Version: {release.version}", control.read_text()))
+        run("dpkg-deb", "-Znone", "--root-owner-group", "--build", root, folder / "released.deb")
         run("rm", "-r", root)
 
-    return cached("last-deb", (package, LAST_RELEASE), make) / "last.deb"
+    return cached(f"deb-{release.version}", (package, release.commit), make) / "released.deb"
 
 
 def python_of_trixie():

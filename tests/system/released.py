@@ -1,4 +1,4 @@
-"""The chart and the image of the last release, from the archives that tests/releases keeps."""
+"""The chart and the image of earlier releases, from the archives that tests/releases keeps."""
 
 import hashlib
 import io
@@ -6,31 +6,25 @@ import json
 import tarfile
 from pathlib import Path
 
-from releases.scenario import HERE, LAST_RELEASE, LAST_VERSION
 from system.box import run
 from system.cache import cached
 from system.image import project_image
 
-RELEASE = HERE / LAST_RELEASE
-TAG = LAST_VERSION
 
-
-def released_chart(folder):
+def released_chart(release, folder):
     """Unpack the chart into a folder, and return its path."""
-    run("tar", "-xf", RELEASE / "chart.tar.xz", "-C", folder)
+    run("tar", "-xf", release.chart, "-C", folder)
     return folder / "config/helm/dnsproxy"
 
 
-def released_image():
-    """Return the archive of dnsproxy:TAG: today's image, with a layer that replaces the package."""
+def released_image(release):
+    """Return the archive of dnsproxy:VERSION: today's image, with a layer that replaces the package."""
     image = project_image()
-    return (
-        cached("released-image", (image, LAST_RELEASE, TAG), lambda folder: _write(image, folder))
-        / "image.tar"
-    )
+    name = f"image-{release.version}"
+    return cached(name, (image, release.commit), lambda folder: _write(image, release, folder)) / "image.tar"
 
 
-def _write(image, folder):
+def _write(image, release, folder):
     with tarfile.open(image) as source, tarfile.open(folder / "image.tar", "w") as target:
         (manifest,) = json.load(source.extractfile("manifest.json"))
         config = json.load(source.extractfile(manifest["Config"]))
@@ -38,19 +32,19 @@ def _write(image, folder):
             _add(target, name, source.extractfile(name).read())
         with tarfile.open(fileobj=source.extractfile(manifest["Layers"][-1])) as last:
             (package,) = (name for name in last.getnames() if name.endswith("site-packages/dnsproxy"))
-        layer = _layer(Path(package).parent)
+        layer = _layer(release, Path(package).parent)
         config["rootfs"]["diff_ids"].append(f"sha256:{hashlib.sha256(layer).hexdigest()}")
         config["history"].append({"created_by": "the released package"})
         layers = [*manifest["Layers"], "released.tar"]
-        manifests = [{"Config": "config.json", "RepoTags": [f"dnsproxy:{TAG}"], "Layers": layers}]
+        manifests = [{"Config": "config.json", "RepoTags": [f"dnsproxy:{release.version}"], "Layers": layers}]
         _add(target, "released.tar", layer)
         _add(target, "config.json", json.dumps(config).encode())
         _add(target, "manifest.json", json.dumps(manifests).encode())
 
 
-def _layer(site_packages):
+def _layer(release, site_packages):
     content = io.BytesIO()
-    with tarfile.open(fileobj=content, mode="w") as layer, tarfile.open(RELEASE / "source.tar.xz") as package:
+    with tarfile.open(fileobj=content, mode="w") as layer, tarfile.open(release.source) as package:
         _add(layer, f"{site_packages}/dnsproxy/.wh..wh..opq", b"")  # hides the folder of the layers below
         for member in package:
             if member.isfile():

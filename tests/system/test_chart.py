@@ -11,6 +11,7 @@ from itertools import product
 
 import pytest
 import yaml
+from releases.scenario import LAST_RELEASE, RELEASE_0_12
 from system.box import wait_for
 from system.pods import (
     AGENTS,
@@ -33,7 +34,7 @@ from system.pods import (
     to,
     wrong,
 )
-from system.released import TAG, released_chart, released_image
+from system.released import released_chart, released_image
 
 from dnsproxy import __version__
 from dnsproxy.state.journal import Batch
@@ -121,26 +122,27 @@ def follow_guide(cluster, heading):
 
 @pytest.fixture(scope="module")
 def images_by_version(cluster):
-    """Give the nodes both images under the tags that the two charts choose by themselves."""
-    cluster.load(released_image())
+    """Give the nodes the images under the tags that their charts choose by themselves."""
+    for release in RELEASE_0_12, LAST_RELEASE:
+        cluster.load(released_image(release))
     for node in cluster.nodes.values():
         image = image_on(node)
         node.run("ctr", "-n", "k8s.io", "images", "tag", image, image.replace(":latest", f":{__version__}"))
 
 
 @pytest.fixture
-def released_values(cluster, images_by_version, tmp_path):
-    """Install the last release anew, with its own CRDs and two policies. Return the file of its values."""
+def released_values(cluster, images_by_version, release, tmp_path):
+    """Install a release anew, with its own CRDs and two policies. Return the file of its values."""
     cluster.helm("uninstall", "dnsproxy", *SYSTEM, "--ignore-not-found")
     cluster.kubectl("delete", "crds", "--all")
     values = tmp_path / "values.yaml"
     values.write_text(yaml.safe_dump(VALUES | {"image": {"repository": "dnsproxy", "pullPolicy": "Never"}}))
-    cluster.helm("install", "dnsproxy", released_chart(tmp_path), *SYSTEM, "-f", values, *MANAGED)
+    cluster.helm("install", "dnsproxy", released_chart(release, tmp_path), *SYSTEM, "-f", values, *MANAGED)
     cluster.kubectl("wait", "--for=condition=Established", "crds", "--all")
     cluster.apply(ONE_SITE, policy("busy", to("toFQDNs: [{matchName: good.example}]")))
     # These rules cut the clients off from DNS if an agent of 0.12.0 falls back to the defaults of 0.2.0.
     with plugin_rules(cluster, "input", dns_pods_only(cluster)):
-        assert_agents_enforce(cluster, TAG)
+        assert_agents_enforce(cluster, release.version)
         yield values
     cluster.kubectl("delete", "cnp/busy")
 
@@ -153,9 +155,13 @@ def assert_agents_enforce(cluster, version):
     expect(cluster, *RESTRICTED)
 
 
-@pytest.mark.parametrize("reuses_values", [True, False], ids=["reused values", "given values"])
-def test_an_upgrade_from_the_last_release_and_its_rollback_lose_no_policy_lookup_or_connection(
-    cluster, released_values, reuses_values
+@pytest.mark.parametrize(
+    ("release", "reuses_values"),
+    [(RELEASE_0_12, True), (LAST_RELEASE, True), (LAST_RELEASE, False)],
+    ids=["reused values of 0.12.0", "reused values", "given values"],
+)
+def test_an_upgrade_and_its_rollback_lose_no_policy_lookup_or_connection(
+    cluster, release, released_values, reuses_values
 ):
     def stored():
         objects = cluster.get("egp,cnp", "-A")["items"]
@@ -178,12 +184,13 @@ def test_an_upgrade_from_the_last_release_and_its_rollback_lose_no_policy_lookup
         assert not traffic.errors()
 
         cluster.helm("rollback", "dnsproxy", *SYSTEM)
-        assert_agents_enforce(cluster, TAG)
+        assert_agents_enforce(cluster, release.version)
         assert not traffic.errors()
     assert stored() == before
 
 
-def test_an_agent_of_the_last_release_keeps_its_defaults_beside_the_new_configmap(cluster, released_values):
+@pytest.mark.parametrize("release", [RELEASE_0_12], ids=["0.12.0"])
+def test_an_old_agent_keeps_its_defaults_beside_the_new_configmap(cluster, release, released_values):
     def has_new_configmap(name):
         path = "/etc/dnsproxy-agent/dnsproxy.yaml"
         return "defaults" not in cluster.kubectl(*SYSTEM, "exec", name, "--", "cat", path)
@@ -203,7 +210,7 @@ def test_an_agent_of_the_last_release_keeps_its_defaults_beside_the_new_configma
         assert_agents_enforce(cluster, __version__)
         assert not traffic.errors()
         cluster.kubectl(*SYSTEM, "rollout", "undo", "ds/dnsproxy-agent", "--to-revision=1")
-        assert_agents_enforce(cluster, TAG)
+        assert_agents_enforce(cluster, release.version)
         assert has_new_configmap("ds/dnsproxy-agent")
         assert not traffic.errors()
     cluster.helm(*upgrade, "--force-conflicts")

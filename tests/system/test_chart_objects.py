@@ -5,9 +5,10 @@ import re
 
 import pytest
 import yaml
+from releases.scenario import LAST_RELEASE, RELEASE_0_12
 from system.cluster import Cluster
 from system.pods import TREE
-from system.released import TAG, released_chart
+from system.released import released_chart
 
 from dnsproxy import __version__, config
 from dnsproxy.dyndns import detect, models
@@ -76,9 +77,11 @@ def test_the_settings_in_the_values_override_the_defaults(server):
     assert (settings.firewall.transparent, settings.cache.renew) == (False, True)
 
 
-@pytest.mark.parametrize("defaults", ["", "0.2.0", TAG])
+@pytest.mark.parametrize("defaults", ["", "0.2.0", "0.12.0"])
 def test_an_upgrade_gives_what_a_new_installation_has_whatever_the_defaults_were(cluster, tmp_path, defaults):
-    installed(cluster, CONTROLLER, f"--set=agent.defaults={defaults}", chart=released_chart(tmp_path))
+    installed(
+        cluster, CONTROLLER, f"--set=agent.defaults={defaults}", chart=released_chart(RELEASE_0_12, tmp_path)
+    )
     new = rendered_objects(cluster, CONTROLLER)
     assert installed(cluster, "--reuse-values") == new
     assert ("agent.defaults is ignored" in cluster.helm("get", "notes", "test")) == bool(defaults)
@@ -86,22 +89,11 @@ def test_an_upgrade_gives_what_a_new_installation_has_whatever_the_defaults_were
 
 
 def test_an_upgrade_that_reuses_an_old_image_tag_changes_nothing(cluster, tmp_path):
-    before = installed(cluster, f"--set=image.tag={TAG}", chart=released_chart(tmp_path))
+    before = installed(cluster, "--set=image.tag=0.12.0", chart=released_chart(RELEASE_0_12, tmp_path))
     refused = cluster.box.run("helm", "upgrade", "test", CHART, "--reuse-values", check=False)
     assert f"set image.tag to {__version__}, or remove it" in refused.stderr
     assert objects_of(cluster.helm("get", "manifest", "test")) == before
     assert installed(cluster, "--reuse-values", "--set=image.tag=") == rendered_objects(cluster)
-
-
-def test_the_chart_of_the_last_release_needs_agent_defaults_to_replace_this_one(cluster, tmp_path):
-    def settings(*options):
-        installed(cluster)
-        objects = installed(cluster, *options, chart=released_chart(tmp_path))
-        return yaml.safe_load(objects["ConfigMap", "test-agent"]["data"]["dnsproxy.yaml"])
-
-    # Unlike `helm rollback`, this renders the old chart anew, which takes the installation for one of 0.2.0.
-    assert "defaults" not in settings()
-    assert settings(f"--set=agent.defaults={TAG}")["defaults"] == TAG
 
 
 def test_the_roles_of_a_namespace_get_rights_unless_the_option_is_false(cluster, tmp_path):
@@ -109,10 +101,10 @@ def test_the_roles_of_a_namespace_get_rights_unless_the_option_is_false(cluster,
         installed(cluster, *options, chart=chart)
         return cluster.box.succeeds("kubectl", "get", "clusterroles", "test-view", "test-admin")
 
-    released = released_chart(tmp_path)
+    released = released_chart(RELEASE_0_12, tmp_path)
     assert not has_roles("--set=aggregateRoles=false", chart=released)
     assert not has_roles("--reuse-values")
-    # With its default of null, the last release gives no roles to an installation that lacks them.
+    # With its default of null, 0.12.0 gives no roles to an installation that lacks them.
     assert not has_roles("--reset-values", chart=released)
     assert has_roles("--reuse-values")
     assert not has_roles("--set=aggregateRoles=false")
@@ -148,13 +140,13 @@ def test_a_rendering_has_the_crds_of_the_last_release(server, tmp_path, options)
         found = (item for item in documents if item and item["kind"] == "CustomResourceDefinition")
         return sorted(item["metadata"]["name"] for item in found)
 
-    released = names(released_chart(tmp_path))
+    released = names(released_chart(LAST_RELEASE, tmp_path))
     assert len(released) == (5 if "--include-crds" in options else 0)
     assert names(CHART) == names(CHART, "--set=manageCRDs=true") == released
 
 
 def test_helms_own_options_decide_on_the_crds(cluster, tmp_path):
-    cluster.apply((released_chart(tmp_path) / "crds/domains.yaml").read_text())
+    cluster.apply((released_chart(LAST_RELEASE, tmp_path) / "crds/domains.yaml").read_text())
     before = crds(cluster)
     cluster.helm("install", "test", CHART, "--skip-crds", "--set=controller.enabled=true")
     cluster.helm("upgrade", "test", CHART, "--set=controller.enabled=true")
@@ -207,7 +199,7 @@ def test_managed_crds_of_others_are_left_alone_and_none_is_deleted(cluster):
 def test_older_crds_of_ours_get_a_job_that_may_change_only_them(cluster, tmp_path):
     older = yaml.safe_load((CHART / "crds/egresspolicies.yaml").read_text())
     older["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["description"] = "Defined by dnsproxy 0.2.9"
-    cluster.apply(older, (released_chart(tmp_path) / "crds/domains.yaml").read_text())
+    cluster.apply(older, (released_chart(LAST_RELEASE, tmp_path) / "crds/domains.yaml").read_text())
     cluster.apply(of_another_program(GROUPS))
     cluster.helm("install", "test", CHART, *MANAGED, "--set=controller.enabled=true")
     (job,) = cluster.get("jobs")["items"]

@@ -1,7 +1,8 @@
-"""Values and patches that were written for the chart of the last release work with today's chart."""
+"""Values and patches that were written for the chart of an earlier release work with today's chart."""
 
 import pytest
 import yaml
+from releases.scenario import LAST_RELEASE, RELEASE_0_12
 from system.box import require, run
 from system.pods import TREE
 from system.released import released_chart
@@ -46,16 +47,14 @@ def patched_names(chart, *options):
 
 
 def test_each_value_keeps_its_default(tmp_path):
-    released, today = default_values(released_chart(tmp_path)), default_values(CHART)
-    # The first two values are ignored, and the null of the third one means true.
-    del released["agent.defaults"], released["agent.closedAtBoot"]
-    released["aggregateRoles"] = True
+    released, today = default_values(released_chart(LAST_RELEASE, tmp_path)), default_values(CHART)
     assert {key: today.get(key) for key in released} == released
 
 
-def test_containers_and_volumes_keep_their_names(tmp_path):
+@pytest.mark.parametrize("release", [RELEASE_0_12, LAST_RELEASE])
+def test_containers_and_volumes_keep_their_names(tmp_path, release):
     options = [f"--set={key}=true" for key in SWITCHES]
-    assert patched_names(released_chart(tmp_path), *options) <= patched_names(CHART, *options)
+    assert patched_names(released_chart(release, tmp_path), *options) <= patched_names(CHART, *options)
 
 
 @pytest.mark.parametrize("version", ["", "0.2.0", "0.12.0"])

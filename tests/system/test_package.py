@@ -4,6 +4,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from releases.scenario import RELEASE_0_12
 from system import packages
 from system.box import Box, wait_for
 from system.packages import NAME, NEWER
@@ -157,18 +158,18 @@ def test_the_apparmor_profile_compiles_and_gives_way_to_the_administrators(box):
 
 @pytest.fixture(scope="module")
 def taken_over(tmp_path_factory):
-    """Debian 12, where the package has replaced an installation of the last release by pip."""
+    """Debian 12, where the package has replaced an installation of 0.12.0 by pip."""
     with Box(tmp_path_factory.mktemp("takeover") / "box") as box:
         host = Debian12(box, installed=True)
         box.sh(f"""
             cd {ROOT}/opt/dnsproxy/lib/python3.11/site-packages
             rm -r dnsproxy {ROOT}/etc/systemd/system/dnsproxy*
-            tar -xf {packages.LAST_SOURCE}
+            tar -xf {RELEASE_0_12.source}
             ln -s {DNSPROXY} {ROOT}/usr/local/bin
         """)
         host.start()
         host.restrict()
-        assert packages.last_version() in host.sh("dnsproxy status")
+        assert RELEASE_0_12.version in host.sh("dnsproxy status")
         host.sh(f"""
             dnsproxy allow {GRANTED}:80 -e host --for 1h
             echo '# my edit' | tee -a {SETTINGS} /etc/systemd/system/dnsproxy-boot.service

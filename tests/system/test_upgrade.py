@@ -1,4 +1,4 @@
-"""The last release's package gives way to this one on a booted machine, and nobody repeats `init`."""
+"""An earlier release's package gives way to this one on a booted machine, and nobody repeats `init`."""
 
 import re
 import sys
@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from releases.scenario import LAST_RELEASE, RELEASE_0_12
 from system import packages
 from system.box import wait_for
 from system.sets_host import LATER, LISTED, OTHER, POLICIES, ROUTER, SITES, Host, commands_after
@@ -37,13 +38,24 @@ Type=oneshot
 RemainAfterExit=yes
 ExecStart=bash -c ': </dev/tcp/{LISTED}/7'
 """
+SETS = '["4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6"]'
+# These files overlap, and the releases differ in the endpoints that they make of them.
+HOST_FILES = {
+    "audit": f"clients: [host]\nset: {SETS}\nallow: [{LISTED}]\n",
+    "later": f"clients: [host]\nset: {SETS}\nallow: [{LATER}]\n",
+}
+TV_FILES = {
+    "house": "clients: [10.1.0.0/24]\ndeny: [ads.example.net]\n",
+    "players": f"clients: [10.1.0.20, 10.1.0.21]\nallow: [{LISTED}]\n",
+    "tv": f"clients: [10.1.0.20]\nallow: [{LATER}]\n",
+}
 HOST_POLICY = f"""
 apiVersion: dnsproxy/v1
 kind: EgressPolicy
 metadata: {{name: host}}
 spec:
   endpointSelector: {{matchLabels: {{"reserved:host": ""}}}}
-  set: ["4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6"]
+  set: {SETS}
   allow: [{LISTED}, {LATER}]
 """
 TV_POLICY = f"""
@@ -62,11 +74,15 @@ spec:
 
 
 class Upgraded(Host):
-    """A machine with the last release, and a client that keeps sending to a forbidden address.
+    """A machine with an earlier release, and a client that keeps sending to a forbidden address.
 
     A subclass chooses that client. Its `set_up` runs `init`, which leaves the client free until `restrict`.
     Its `start_steady_client` returns the place that has the client's /run, and the process.
     """
+
+    def __init__(self, box, release):
+        self._release = release
+        super().__init__(box)
 
     def prepare(self):
         self._box.run("nft", "--file", "-", input=COUNTER)
@@ -80,7 +96,7 @@ class Upgraded(Host):
         self.offline("systemctl", "add-wants", "multi-user.target", f"{name}.service")
 
     def install(self):
-        self.install_package(packages.last_deb())
+        self.install_package(packages.released_deb(self._release))
 
     def install_package(self, package):
         self._box.run("cp", package, f"{ROOT}/root/dnsproxy.deb")
@@ -89,10 +105,12 @@ class Upgraded(Host):
     def forbidden_packets(self):
         return int(re.search(r"packets (\d+)", self._box.sh("nft list counter ip seen forbidden"))[1])
 
-    def start_enforcing(self):
+    def start_enforcing(self, files):
         self.set_up()
         self._box.sh("nft reset counters")
         wait_for(self.forbidden_packets, "a packet of the client that is still free", 30)
+        for name, text in files.items():
+            self.write(f"{POLICIES}/{name}.yaml", text)
         self.restrict()
         wait_for(lambda: self.client_reaches(FORBIDDEN) == [False], "the restriction", 30)
         self._box.sh("nft reset counters")
@@ -142,8 +160,10 @@ class WithSets(Upgraded):
         said = self.sh("dnsproxy init sets --now")
         self.sh(commands_after("Then point this machine at the proxy", said))
 
+    def repeat_init(self):
+        self.sh("dnsproxy init sets --now")
+
     def restrict(self):
-        self.write(f"{POLICIES}/audit.yaml", HOST_POLICY)
         self.sh("dnsproxy reload; systemctl enable --now dnsproxy-rules")
 
     def client_reaches(self, *targets):
@@ -163,8 +183,11 @@ class Router(Upgraded):
         self._trying = self._box.start("trying", "ip", "netns", "exec", "tv", "bash", "-c", KEEP_TRYING)
         self.init("router --inside lan")
 
+    def repeat_init(self):
+        self.init("router")
+
     def restrict(self):
-        self.save_policy("tv", TV_POLICY)
+        self.sh("dnsproxy reload")
 
     def client_reaches(self, *targets):
         assert self._trying.poll() is None
@@ -175,12 +198,41 @@ class Router(Upgraded):
         return self._box, self._box.start("client", *command, ROUTER, LISTED)
 
 
-@pytest.mark.parametrize("kind", [WithSets, Router])
-def test_an_upgrade_and_a_reboot_with_the_units_of_the_last_release(box, kind):
-    machine = kind(box)
-    machine.start_enforcing()
+@pytest.mark.parametrize(
+    ("kind", "files"), [(WithSets, HOST_FILES), (Router, TV_FILES)], ids=["host", "router"]
+)
+def test_an_upgrade_with_short_files_and_the_way_back(box, kind, files):
+    def replace_package(package, version):
+        with machine.steady_traffic():
+            assert "warning" not in machine.install_package(package)
+        assert version in machine.sh("dnsproxy status")
+        # The client has looked this address up under the other version, and does not ask again.
+        machine.assert_enforces(SITES[LATER])
+        machine.reboot()
+        machine.assert_booted_well()
+        machine.assert_enforces(SITES[LATER], LISTED, LATER)
+        assert version in machine.sh("dnsproxy status")
+
+    machine = kind(box, LAST_RELEASE)
+    machine.start_enforcing(files)
+    machine.assert_enforces(LISTED, LATER)
+    assert LAST_RELEASE.version in machine.sh("dnsproxy status")
+
+    replace_package(packages.deb(), __version__)
+    machine.repeat_init()  # The changelog asks for this step, so the old program meets the new units.
+    replace_package(packages.released_deb(LAST_RELEASE), LAST_RELEASE.version)
+
+
+@pytest.mark.parametrize(
+    ("kind", "files"),
+    [(WithSets, {"audit": HOST_POLICY}), (Router, {"tv": TV_POLICY})],
+    ids=["host", "router"],
+)
+def test_an_upgrade_and_a_reboot_with_the_units_of_0_12_0(box, kind, files):
+    machine = kind(box, RELEASE_0_12)
+    machine.start_enforcing(files)
     machine.assert_enforces(LISTED)
-    assert packages.last_version() in machine.sh("dnsproxy status")
+    assert RELEASE_0_12.version in machine.sh("dnsproxy status")
     units, invocation = machine.units(), machine.show("InvocationID")
 
     with machine.steady_traffic():
@@ -204,7 +256,7 @@ def test_an_upgrade_and_a_reboot_with_the_units_of_the_last_release(box, kind):
 
     machine.sh("cp /root/dnsproxy.yaml /etc/dnsproxy; systemctl start dnsproxy")
     if kind is Router:
-        machine.init("router")
+        machine.repeat_init()
         assert machine.show("ActiveState", "dnsproxy-save.path") == "active"
         assert "up to date" in machine.sh("dnsproxy doctor || true")
     machine.assert_enforces(LISTED)

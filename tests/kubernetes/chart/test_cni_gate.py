@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from helpers.patience import PATIENCE
-from releases.scenario import HERE
+from releases.scenario import RELEASE_0_13
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.kubernetes.chart import cni_gate
@@ -205,7 +205,7 @@ def released(gate, tmp_path):
     """The module of 0.13.0, on the same node."""
     module = types.ModuleType("released")
     module.__file__ = str(tmp_path / "cni_gate.py")
-    with tarfile.open(HERE / "8226ed9a" / "source.tar.xz") as source:
+    with tarfile.open(RELEASE_0_13.source) as source:
         for name in "cni_gate.py", "cni_gate.sh":
             (tmp_path / name).write_bytes(source.extractfile(f"dnsproxy/kubernetes/chart/{name}").read())
     exec(Path(module.__file__).read_text(), vars(module))
