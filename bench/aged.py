@@ -16,7 +16,6 @@ import mmap
 import selectors
 import shutil
 import socket
-import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -27,18 +26,19 @@ from typing import TYPE_CHECKING
 from aged_model import AAAA, HOUR, STREAM_SERVERS, STREAMS, TXT, A, Model, answer, name_of, query
 from measure import Tree, process_time
 from page import print_table
+from versions import CHECKOUT, RELEASE
 
 from dnsproxy.demo.lab import Lab
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.wire.message import SERVFAIL
 
 if TYPE_CHECKING:
+    import subprocess
     from collections.abc import Callable, Collection, Iterator
 
     from aged_cluster import AgedCluster
 
 HERE = Path(__file__).resolve().parent
-LAST_RELEASE = HERE.parent / "tests/releases/8226ed9a/source.tar.xz"  # 0.13.0
 SITES = {
     "empty": Model(1),
     "home": Model(30),
@@ -213,12 +213,7 @@ def daemon_command(
 
     It gets the state of a week, unless it `is_new`.
     """
-    directory, code = site.directory, HERE.parent
-    if last_release:
-        subprocess.run(["tar", "-xf", LAST_RELEASE, "-C", directory], check=True)
-        code = directory
-    subprocess.run([sys.executable, "-m", "compileall", "-q", code / "dnsproxy"], check=True)
-    python = ["env", f"PYTHONPATH={code}", sys.executable, "-P"]
+    directory, version = site.directory, RELEASE if last_release else CHECKOUT
     (directory / "policy").mkdir()
     if documents := list(site.model.documents()):
         (directory / "policy/all.yaml").write_text("\n---\n".join(map(json.dumps, documents)))
@@ -230,9 +225,14 @@ def daemon_command(
         "state": {"directory": str(directory / "state")},
         "admin": {"socket": str(directory / "admin.sock")},
     }
+    if site.cluster:  # The chart writes the settings of an agent.
+        settings |= site.cluster.settings
+    else:
+        settings = version.settings("router", **settings)
     config = directory / "config.yaml"
-    config.write_text(json.dumps(settings | (site.cluster.settings if site.cluster else {}) | sections))
-    command = [*python, str(HERE / "moved_clock.py"), str(directory / "clock"), "run", "-c", str(config)]
+    config.write_text(json.dumps(settings | sections))
+    program = [*version.python, str(HERE / "moved_clock.py"), str(directory / "clock")]
+    command = [*program, "run", "-c", str(config)]
     if is_new:
         return command
     if site.cluster:  # An agent loads the addresses of only those pods that its state knows.

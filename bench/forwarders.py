@@ -9,11 +9,13 @@ from __future__ import annotations
 import shutil
 import sys
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING
 
 import yaml
 from measure import Tree
 from policies import documents
+from versions import CHECKOUT, RELEASE
 from world import DOMAIN, HERE, PORT, UPSTREAM, World
 
 from dnsproxy.demo.lab import wait_for
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from versions import Version
     from world import Workshop
 
 _PROBES = 3  # queries for one name that all have to reach the upstream
@@ -138,19 +141,20 @@ def _python_floor(_: Run) -> list[str]:
     return [sys.executable, str(HERE / "floor.py"), str(PORT), str(UPSTREAM)]
 
 
-def _dnsproxy(run: Run) -> list[str]:
+def _dnsproxy(version: Version, run: Run) -> list[str]:
     (run.directory / "policies").mkdir(exist_ok=True)
     (run.directory / "policies" / "bench.yaml").write_text(documents(run.patterns))
-    settings = {
-        "listen": [f"127.0.0.1:{PORT}"],
-        "upstream": {"servers": [f"127.0.0.1:{UPSTREAM}"]},
-        "policy": {"directory": "policies"},
-        "cache": {"answers": _ANSWERS if run.cached else 0},
-        "state": {"directory": "state"},
-        "admin": {"socket": "admin.sock"},
-        "sets": {"table": f"inet {_TABLE}"},
-    }
-    return [sys.executable, "-m", "dnsproxy", "run", "--config", _written(run, yaml.safe_dump(settings))]
+    settings = version.settings(
+        "sets",
+        listen=[f"127.0.0.1:{PORT}"],
+        upstream={"servers": [f"127.0.0.1:{UPSTREAM}"]},
+        policy={"directory": "policies"},
+        cache={"answers": _ANSWERS if run.cached else 0},
+        state={"directory": "state"},
+        admin={"socket": "admin.sock"},
+        sets={"table": f"inet {_TABLE}"},
+    )
+    return [*version.python, "-m", "dnsproxy", "run", "--config", _written(run, yaml.safe_dump(settings))]
 
 
 def _dnsmasq(run: Run) -> list[str]:
@@ -243,12 +247,15 @@ def _written(run: Run, settings: str) -> str:
 _CALLED = "the write; its outcome is not read"
 _HELD = "the kernel has acknowledged the write"
 
-OURS = Forwarder("dnsproxy", "dnsproxy", _dnsproxy, sets=_HELD)
+OURS = Forwarder("dnsproxy", CHECKOUT.title, partial(_dnsproxy, CHECKOUT), sets=_HELD)
+# It is the yardstick for a step back, and has no row in the tables.
+LAST_RELEASE = Forwarder("last-release", RELEASE.title, partial(_dnsproxy, RELEASE), sets=_HELD)
+DNSDIST = Forwarder("dnsdist", "dnsdist", _dnsdist, "dnsdist")
 FLOOR = Forwarder("floor", "the C floor", _floor, caches=False)
 PYTHON_FLOOR = Forwarder("python-floor", "the Python floor", _python_floor, caches=False)
 FORWARDERS = (
     OURS,
-    Forwarder("dnsdist", "dnsdist", _dnsdist, "dnsdist"),
+    DNSDIST,
     Forwarder("smartdns", "SmartDNS", _smartdns, "smartdns"),
     Forwarder("dnsmasq", "dnsmasq", _dnsmasq, "dnsmasq"),
     Forwarder("unbound", "Unbound", _unbound, "unbound"),

@@ -7,6 +7,7 @@ import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from statistics import median
 from typing import TYPE_CHECKING
 
 from world import CLIENTS, PORT
@@ -14,6 +15,7 @@ from world import CLIENTS, PORT
 from dnsproxy.errors import DnsproxyError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from pathlib import Path
 
     from forwarders import Run
@@ -45,6 +47,11 @@ class Load:
     def failed(self, expected: str = "NOERROR") -> int:
         """Return how many queries got no answer, or none of the expected codes, separated by blanks."""
         return self.sent - sum(self.codes.get(code, 0) for code in expected.split())
+
+
+def median_cost(loads: Iterable[Load]) -> float:
+    """Return the CPU microseconds per query, as the median of some rounds."""
+    return median(load.cost for load in loads)
 
 
 @dataclass(frozen=True)

@@ -5,9 +5,8 @@
     .venv/bin/python bench/run.py --scenario a --only dnsproxy,dnsdist
 
 Needs root, since it makes network namespaces and fills nftables sets; nothing outside of them is touched.
-Exit code 1: a query was lost, a part could not be measured, or a figure for queries is a clear step back.
-That is 1.5 times its aim in report.py, or 1.5 times a release's time where that is more, scaled to the
-machine by the Python floor. Other missed aims are only listed.
+The exit code is 1 if a part could not be measured, or if a check of goals.py fails. A missed aim is only
+printed.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from tempfile import TemporaryDirectory
 
 import parts
 import report
-from forwarders import FILLERS, FORWARDERS
+from forwarders import FILLERS, FORWARDERS, LAST_RELEASE
 from scenarios import SCENARIOS, SHARED, Bench
 from world import Workshop
 
@@ -31,7 +30,7 @@ from dnsproxy.errors import DnsproxyError
 
 _ALL = "".join(SCENARIOS)
 _PARTS = ["waits", "queries", *(name for name in parts.PARTS if name != "waits")]  # as README.md begins
-_PROGRAMS = {one.name for one in (*FORWARDERS, *FILLERS)}
+_PROGRAMS = {one.name for one in (*FORWARDERS, *FILLERS, LAST_RELEASE)}
 
 
 def main() -> int:

@@ -15,9 +15,10 @@ import time
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
+from statistics import median
 from typing import TYPE_CHECKING, NamedTuple
 
-from forwarders import FILLERS, FORWARDERS, OURS, Forwarder, Run
+from forwarders import DNSDIST, FILLERS, FORWARDERS, LAST_RELEASE, OURS, Forwarder, Run
 from latency import Delays, connected, paced, query
 from load import Demand, Load, ask, prime
 from node import COREDNS, Node
@@ -63,7 +64,12 @@ class Results:
     loads: dict[str, dict[str, list[Load]]] = field(default_factory=dict)
     delays: dict[str, list[Delays]] = field(default_factory=dict)
     memory: dict[str, Memory] = field(default_factory=dict)
-    restarts: list[Restart] = field(default_factory=list)
+    restarts: dict[str, list[Restart]] = field(default_factory=dict)
+
+    def added_latency(self, label: str) -> float:
+        """Return the milliseconds by which a program's median latency is above that of the server alone."""
+        pairs = zip(self.delays[label], self.delays["NSD"], strict=True)
+        return median(program.p50 - server.p50 for program, server in pairs)
 
 
 @dataclass
@@ -91,7 +97,7 @@ class Bench:
         """Return every program with its cache and without, asked for all names once; scenarios share them."""
         if not self._known:
             queries = self.workshop.numbered("n", KNOWN)
-            for one in self.chosen(FORWARDERS):
+            for one in self.chosen([*FORWARDERS, LAST_RELEASE]):
                 for cached in (True, False) if one.caches else (False,):
                     run = Run(one, self.workshop, cached)
                     self.stack.enter_context(started([run]))
@@ -154,7 +160,7 @@ def known(bench: Bench) -> None:
 
 def real_traffic(bench: Bench) -> None:
     """Scenario t: cached names as clients really ask for them, beside dnsdist."""
-    programs = [program for program in bench.chosen(FORWARDERS) if program.name in ("dnsproxy", "dnsdist")]
+    programs = bench.chosen([OURS, LAST_RELEASE, DNSDIST])
     runs = [Run(program, bench.workshop, cached=True) for program in programs]
     with started(runs):
         for scenario, traffic in TRAFFIC.items():
@@ -179,7 +185,7 @@ def fresh(bench: Bench) -> None:
     """Scenario b: every answer brings new addresses into a set, of a new process each time."""
     queries, few = bench.workshop.numbered("f", FRESH), bench.workshop.numbered("n", FEW)
     for _ in range(bench.rounds):
-        for one in bench.chosen(FILLERS):
+        for one in bench.chosen([*FILLERS, LAST_RELEASE]):
             run = Run(one, bench.workshop)
             with started([run]):
                 prime(run, few)
@@ -190,7 +196,8 @@ def fresh(bench: Bench) -> None:
 def rotating(bench: Bench) -> None:
     """Scenario c: fifty names whose answers change every time."""
     demand = Demand((bench.workshop.numbered("p", POOLS),))
-    entries = [Entry(one.name, Run(one, bench.workshop, delay=0), demand) for one in bench.chosen(FILLERS)]
+    programs = bench.chosen([*FILLERS, LAST_RELEASE])
+    entries = [Entry(one.name, Run(one, bench.workshop, delay=0), demand) for one in programs]
     with started(entry.run for entry in entries):
         for entry in entries:
             ask(entry.run, demand, bench.seconds)  # every address of the pools has been seen
@@ -201,8 +208,8 @@ def denied(bench: Bench) -> None:
     """Scenario d: denied names."""
     names = [f"n{number}.denied.example" for number in range(KNOWN)]
     demand = Demand((bench.workshop.queries("denied", names),))
-    ours = [run for run in bench.known() if run.forwarder is OURS and run.cached]
-    take_turns(bench, "d", [Entry("denied names", run, demand, "NXDOMAIN") for run in ours])
+    runs = [run for run in bench.known() if run.forwarder in (OURS, LAST_RELEASE) and run.cached]
+    take_turns(bench, "d", [Entry(run.label, run, demand, "NXDOMAIN") for run in runs])
 
 
 def over_tcp(bench: Bench) -> None:
@@ -262,20 +269,28 @@ def waiting(bench: Bench) -> None:
 
 def restarting(bench: Bench) -> None:
     """Scenario s: the time without answers when the proxy is stopped and started again."""
-    for one in bench.chosen([OURS]):
-        run = Run(one, bench.workshop, cached=True)
-        with started([run]), run.world.namespace.call(partial(connected, PORT)) as sock:
+    runs = [Run(one, bench.workshop, cached=True) for one in bench.chosen([OURS, LAST_RELEASE])]
+    with started(runs):
+        for run in runs:
             prime(run, bench.workshop.numbered("n", FEW))
-            time.sleep(REST)
-            for _ in range(bench.rounds):
-                began = time.monotonic()
-                run.process.send_signal(signal.SIGTERM)
-                run.process.wait()
-                run.launch()
-                _first_answer(sock)
-                restart = Restart(time.monotonic() - began, run.tree().cpu())
-                bench.results.restarts.append(restart)
-                bench.say(f"s         {restart.gap:.2f} s without answers, {restart.cpu:.2f} s of CPU")
+        time.sleep(REST)
+        for run in runs * bench.rounds:
+            restart = _restart(run)
+            bench.results.restarts.setdefault(run.label, []).append(restart)
+            bench.say(
+                f"s         {run.label:24} {restart.gap:.2f} s without answers, {restart.cpu:.2f} s of CPU"
+            )
+            time.sleep(1)  # The work that follows a start must not slow down the next one.
+
+
+def _restart(run: Run) -> Restart:
+    with run.world.namespace.call(partial(connected, PORT)) as sock:
+        began = time.monotonic()
+        run.process.send_signal(signal.SIGTERM)
+        run.process.wait()
+        run.launch()
+        _first_answer(sock)
+        return Restart(time.monotonic() - began, run.tree().cpu())
 
 
 def _first_answer(sock: socket.socket) -> None:
