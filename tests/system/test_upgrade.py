@@ -204,7 +204,8 @@ class Router(Upgraded):
 def test_an_upgrade_with_short_files_and_the_way_back(box, kind, files):
     def replace_package(package, version):
         with machine.steady_traffic():
-            assert "warning" not in machine.install_package(package)
+            said = machine.install_package(package)
+        assert "warning" not in said.replace("dpkg: warning: downgrading", "")
         assert version in machine.sh("dnsproxy status")
         # The client has looked this address up under the other version, and does not ask again.
         machine.assert_enforces(SITES[LATER])
