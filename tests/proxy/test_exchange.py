@@ -168,6 +168,30 @@ def test_a_query_of_our_own_is_told_if_its_new_sender_may_not_ask_it(source):
     assert "own queries come back" in world.exchange.problem
 
 
+@pytest.mark.parametrize(
+    "questions",
+    [("A", "AAAA"), ("A", "AAAA", "HTTPS"), ("A", "A")],
+    ids=["glibc", "a browser", "two clients"],
+)
+def test_our_own_denials_of_several_queries_do_not_end_the_loop(questions):
+    documents = DOCUMENTS.replace(*APART).replace("denyReply: refused", "denyReply: nxdomain")
+    world = World(documents=documents + OTHER.replace("www.example", "www2.example"))
+    for qtype in questions:
+        world.ask("www.example.com", qtype)
+    denials = [
+        (channel, come_back(world, number, STRICT)[1]) for number, (channel, _) in enumerate(world.log)
+    ]
+    for channel, denial in denials:
+        world.act(world.exchange.answer(channel, denial, 100.1))
+    assert [reply.rcode() for reply in world.replies()] == [dns.rcode.NXDOMAIN] * len(questions)
+    assert "own queries come back" in world.exchange.problem
+
+    for name in "a.lookup.test", "b.lookup.test":
+        world.ask(name)
+        world.answer([])
+    assert world.exchange.problem == "", "answers come, so the redirect is gone"
+
+
 @pytest.mark.parametrize("qtype", ["DS", "DNSKEY", "SOA"])  # systemd-resolved looks for the SOA, too
 @pytest.mark.parametrize("name", ["example.com", "com", ".", "lookup.test"])
 def test_the_keys_above_an_allowed_name_may_be_asked_for(name, qtype):

@@ -274,12 +274,12 @@ class Flights:
             self._random_pool = [(ident, tables[number % _CASE_TABLES]) for ident, number in drawn]
         return self._random_pool.pop()
 
-    def has_sent(self, wire: bytes, end: int) -> bool:
-        """Tell whether a query whose question ends at `end` is one of ours, with its ID and letters."""
+    def sender_of(self, wire: bytes, end: int) -> Flight | None:
+        """Return the flight that has sent a query with this ID and letters. Its question ends at `end`."""
         for channel, flight in self._flights_with_id(wire[ID]):
             if _wire_for(flight, channel.server)[HEADER_SIZE:end] == wire[HEADER_SIZE:end]:
-                return True
-        return False
+                return flight
+        return None
 
     def probed(self, name: bytes) -> list[Server]:
         """Return the servers that have not yet answered a probe for the SOA record of this name."""
