@@ -16,8 +16,9 @@ NAMES = {
     "video.example.com": "93.184.216.1",
     "update.example.com": "93.184.216.2",
     "ads.example.com": "93.184.216.3",
+    "tracker.example.com": "93.184.216.4",
 }
-VIDEO, UPDATE, ADS = NAMES
+VIDEO, UPDATE, ADS, TRACKER = NAMES
 SETTINGS, POLICIES = "/etc/dnsproxy/dnsproxy.yaml", "/etc/dnsproxy/policies.d"
 TYPO = "firewal: [\n"
 BEFORE_THE_NETWORK = "cannot listen on an address", "cannot be reached yet", "names cannot be resolved yet"
@@ -113,11 +114,15 @@ def paste_proposal(home, client):
 
 def test_the_router_guide(home):
     home.follow("router.md", "1. Start")
-    assert home.reaches("tv", ADS)
+    assert [home.reaches("tv", name) for name in (ADS, TRACKER)] == [True, True]
+    home.follow("router.md", "A block list for the house")
+    assert [home.reaches("tv", name) for name in (ADS, TRACKER)] == [True, False]
     home.follow("router.md", "2. Watch the device")
     home.use("tv")
+    assert not home.reaches("tv", TRACKER), "the block list holds during the audit"
     assert "enforcing" in home.follow("router.md", "3. Restrict it")
     home.assert_restricted("tv")
+    assert not home.reaches("tv", TRACKER)
     paste_proposal(home, "tv")
     home.assert_ends_well("router.md")
     home.reboot()
@@ -232,6 +237,8 @@ def test_the_router_guide_beside_dnsmasq(home):
     home.follow("install.md", "Remove the service")
     home.sh(f"systemd-run -u dnsmasq --service-type=forking dnsmasq -Rz -u nobody -a {ROUTER} -S {SERVER}")
     assert "dnsmasq keeps its port 53" in home.follow("router.md", "1. Start")
+    home.follow("router.md", "A block list for the house")
+    assert [home.reaches("tv", name) for name in (ADS, TRACKER)] == [True, False]
     home.follow("router.md", "2. Watch the device")
     home.use("tv")
     home.sh("dnsproxy learn tv --apply")

@@ -129,7 +129,9 @@ END
                 "metadata": {"name": f"by-hand-{place}"},
                 "spec": {"endpointSelector": {"matchLabels": labels}, "allow": list(dict.fromkeys(entries))},
             }
-            for place, labels in zip(PLACES, ({"reserved:host": ""}, {"device": "tv"}), strict=True)
+            for place, labels in zip(
+                PLACES, ({"reserved:host": ""}, {"reserved:endpoint": "tv"}), strict=True
+            )
         ]
         self.server.write("/etc/dnsproxy/policies.d/by-hand.yaml", yaml.safe_dump_all(policies))
         self.server.sh("dnsproxy reload")
