@@ -1,17 +1,7 @@
 # The policy of "Restrict a container" in docs/sets.md. Its sets are in container.nft.
-# Put in the network of your bridge, and your names.
+# Put in the network of your bridge, and your names. Commands know the containers by the name of this file.
 # yaml-language-server: $schema=../schemas/documents.json
-apiVersion: dnsproxy/v1
-kind: Endpoint
-metadata: {name: jobs, labels: {app: jobs}}
-spec: {addresses: [10.1.0.0/24]}
----
-# yaml-language-server: $schema=../schemas/documents.json
-apiVersion: dnsproxy/v1
-kind: EgressPolicy
-metadata: {name: jobs}
-spec:
-  endpointSelector: {matchLabels: {app: jobs}}
-  set: ["4#inet#jobs#allowed4", "6#inet#jobs#allowed6"]
-  allow:
-    - matchName: updates.example.com
+clients: [10.1.0.0/24]
+set: ["4#inet#jobs#allowed4", "6#inet#jobs#allowed6"]
+allow:
+  - matchName: updates.example.com

@@ -1,8 +1,9 @@
 # The policy of "Route some names through a VPN" in docs/sets.md. Its sets are in vpn.nft.
 # Put in your network and your names, and read vpn-direct.yaml before you add this file.
 #
-# The policy selects all endpoints but those with the label `route: direct`. So it also covers lookups over IPv6,
-# and devices with an Endpoint of their own. It opens nothing for a restricted device.
+# The policy is in long form, because only a selector can leave machines out. It selects all endpoints but those with
+# the label `route: direct`. So it also covers lookups over IPv6, and devices with a file or an Endpoint of their own.
+# It opens nothing for a restricted device.
 # yaml-language-server: $schema=../schemas/documents.json
 apiVersion: dnsproxy/v1
 kind: Endpoint

@@ -147,19 +147,19 @@ def test_no_command_advises_our_firewall_beside_the_users_rules(site):
     load(site, block(CONTAINER, "nft").replace("jobs0", "client"))
     site.start()
     policy = block(CONTAINER, "yaml")
-    change_policy(site, policy + "    - 198.51.100.40:80\n")
+    change_policy(site, policy + "  - 198.51.100.40:80\n")
     for words, advice in (
         (["check"], "in your own firewall rules"),
-        (["audit", "jobs"], "`mode: audit`"),
-        (["allow", "other.example.com:443/TLS", "-e", "jobs"], "without /TLS"),
+        (["audit", "10.1.0.5"], "`mode: audit`"),
+        (["allow", "other.example.com:443/TLS", "-e", "10.1.0.5"], "without /TLS"),
     ):
         done = command(site, *words)
         assert advice in done.stdout + done.stderr
         assert not re.search(r"firewall\.(host|inside)", done.stdout + done.stderr)
 
-    change_policy(site, policy + "  mode: audit\n")
+    change_policy(site, policy + "mode: audit\n")
     assert not reaches(site.client, resolve(site.client, "10.1.0.1", "other")[0])
-    assert "other.example.com" in said(site, "learn", "jobs")
+    assert "other.example.com" in said(site, "learn", "10.1.0.5")
 
 
 def test_the_rules_of_a_recipe_do_not_hide_that_others_are_missing(site):

@@ -166,7 +166,7 @@ def test_undo_changes_nothing_while_something_depends_on_the_proxy(run, tmp_path
 def test_undo_leaves_no_entry_without_its_set(run, tmp_path):
     run("sets")
     policy = yaml.safe_load(block(RESTRICT, "yaml"))
-    policy["spec"]["allow"][0]["set"] = policy["spec"].pop("set")
+    policy["allow"][0]["set"] = policy.pop("set")
     write(tmp_path, f"{POLICIES}/names.yaml", yaml.safe_dump(policy))
     assert "your own names.yaml was moved too" in run("sets --undo")
     assert not (tmp_path / POLICIES / "names.yaml").exists()
@@ -230,9 +230,8 @@ def test_each_use_after_a_recipe_restricts_nobody_or_stops(run, tmp_path, recipe
         assert "recipe.yaml" in said
         assert "`mode: sets`" in said
         assert contents(tmp_path) == before
-        write(
-            tmp_path, f"{POLICIES}/recipe.yaml", policy.replace('  resolve: ["*"]\n', "") + "  mode: sets\n"
-        )
+        mode = "  mode: sets\n" if guide == RELEASED else "mode: sets\n"
+        write(tmp_path, f"{POLICIES}/recipe.yaml", policy.replace('  resolve: ["*"]\n', "") + mode)
         said = run(use)
     assert "Next" in said
     assert ("127.0.0.1", 53) in inputs.settings(tmp_path / SETTINGS).listen

@@ -218,7 +218,7 @@ def test_the_policy_is_pruned(box):
     host.start()
     host.step("3. Add a DynDNS record", editor="echo secret >")
     host.step("4. List the names")
-    host.save_policy("names", block(RESTRICT, "yaml") + "\n    - v4.ident.me\n")  # as in an older set-up
+    host.save_policy("names", block(RESTRICT, "yaml") + "\n  - v4.ident.me\n")  # as in an older set-up
     assert host.reaches(LISTED) == [True]
     assert "no firewall is known to restrict" in " ".join(unused().split())
     assert watched() == 0, "no rules restrict the host yet"

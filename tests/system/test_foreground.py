@@ -1,4 +1,4 @@
-"""The section "Run it in the foreground" of docs/sets.md, command for command, without systemd."""
+"""The sections "Run it in the foreground" and "Add a network" of docs/sets.md, without systemd."""
 
 import re
 import shutil
@@ -14,7 +14,7 @@ import pytest
 import trustme
 from helpers.guides import readme
 from helpers.guides.guide_end import assert_ends_well
-from helpers.guides.sets_guide import blocks
+from helpers.guides.sets_guide import NETWORK, block, blocks
 from system.box import require, wait_for
 from system.docker import Docker
 from system.image import TREE, project_image
@@ -29,7 +29,8 @@ from dnsproxy.wire.names import from_text
 SECTION = "Run it in the foreground"
 START, POINT, REFUSE, GO_BACK = blocks(SECTION, "sh")
 LISTED, MATCHED, OTHER = "example.com", "en.wikipedia.org", "example.org"
-SITES = {LISTED: "93.184.216.1", MATCHED: "93.184.216.2", OTHER: "93.184.216.3"}
+GIT, DOCS = "git.example.com", "docs.example.com"  # for one machine of a network
+SITES = {name: f"93.184.216.{number}" for number, name in enumerate((LISTED, MATCHED, OTHER, GIT, DOCS), 1)}
 PRIVATE = {"mock.wikipedia.org": "192.0.2.7", "other.wikipedia.org": "192.0.2.8"}
 # The sites that a busy host has visited in a week, and those that it has yet to visit.
 VISITED = {f"old{number}.wikipedia.org": str(ip_address("20.0.0.1") + number) for number in range(8000)}
@@ -128,6 +129,56 @@ def test_the_section_from_the_sets_to_the_way_back(host):
     follow(host, GO_BACK)
     assert host.sh(STATE) == before
     assert reaches(host, LISTED, OTHER) == [True, True]
+
+
+def add_machines(host):
+    """Put a laptop and a desktop behind the host's interface lan0."""
+    host.sh(f"""
+        ip link add lan0 up type bridge; ip address add 10.88.0.1/24 dev lan0
+        echo 1 >/proc/sys/net/ipv4/ip_forward; ip -n internet route add 10.88.0.0/24 via {WAN}
+    """)
+    for name, address in ("laptop", "10.88.0.5"), ("desktop", "10.88.0.6"):
+        host.write(f"/etc/netns/{name}/resolv.conf", "nameserver 10.88.0.1\n")
+        host.sh(f"""
+            ip netns add {name}; ip link add {name} up master lan0 type veth peer eth0 netns {name}
+            ip -n {name} link set eth0 up; ip -n {name} address add {address}/24 dev eth0
+            ip -n {name} route add default via 10.88.0.1
+        """)
+
+
+def test_a_network_shares_the_sets_and_one_of_its_machines_gets_more_names(host):
+    def reached_by(machine, *targets):
+        return [host.succeeds("ip", "netns", "exec", machine, *connect_to(target)) for target in targets]
+
+    def save_policy(name, text):
+        host.write(f"{CLONE}/config/host/policies.d/{name}.yaml", text)
+        assert "are in effect" in dnsproxy(host, "reload")
+
+    of_network, of_laptop = blocks(NETWORK, "yaml")
+    add_machines(host)
+    follow(
+        host, """rm config/host/*/dyndns.yaml; sed -i '/^listen/s/]/, "10.88.0.1:53"]/' config/host/*.yaml"""
+    )
+    start_daemon(host)
+    follow(host, POINT + REFUSE)
+
+    save_policy("names", of_network)
+    follow(host, f"cat >>config/host/rules.nft <<'END'\n{block(NETWORK, 'nft')}END\n{REFUSE}")
+    assert reached_by("desktop", LISTED, OTHER, SITES[OTHER]) == [True, False, False]
+    assert reaches(host, MATCHED, SITES[OTHER]) == [True, False]
+
+    save_policy("laptop", of_laptop)
+    assert reached_by("desktop", GIT, SITES[GIT]) == [False, False]
+    assert reached_by("laptop", GIT, LISTED, DOCS, SITES[DOCS]) == [True, True, False, False]
+    assert reached_by("desktop", GIT, SITES[GIT]) == [False, True], "the set is shared"
+
+    (export,) = re.findall("export .*", REFUSE)
+    assert "laptop.yaml" in follow(host, f"{export}; {block(NETWORK, 'sh')}")
+    assert reached_by("laptop", DOCS, SITES[OTHER]) == [True, False]
+    assert reached_by("desktop", DOCS) == [False]
+    assert "your firewall rules restrict" in dnsproxy(host, "status")
+    mentioned = ["the previous servers are used"]
+    assert_ends_well("sets.md", lambda *words: dnsproxy(host, *words), host.log("daemon"), mentioned)
 
 
 def test_the_advice_can_be_pasted(host):

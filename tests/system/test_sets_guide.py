@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from helpers.guides.sets_guide import ADMIT, GUIDE, RESTRICT, VPN, blocks
+from helpers.guides.sets_guide import ADMIT, GUIDE, NETWORK, RESTRICT, VPN, block, blocks
 from system import packages
 from system.box import wait_for
 from system.sets_host import (
@@ -16,6 +16,7 @@ from system.sets_host import (
     NEXT_WAN,
     OTHER,
     RESOLVER_FILES,
+    ROUTER,
     SITES,
     USUAL,
     VIDEO,
@@ -162,6 +163,32 @@ def test_the_recipes_beside_other_uses(box, order):
     for table, name in ("vpn", VIDEO), ("admit", HOME):
         assert re.findall(r"93\.184[\d.]+", host.sh(f"nft list table inet {table}")) == [SITES[name]]
         assert host.reaches(SITES[name]) == [False]
+
+
+@pytest.mark.release
+def test_a_network_shares_the_sets_of_a_learned_host(box):
+    host = Host(box)
+    host.start()
+    host.step("4. List the names")
+    host.step("5. Load your rules")
+    of_network, of_laptop = blocks(NETWORK, "yaml")
+
+    host.sh(f"""
+        sed -i 's/"127.0.0.1:53"/&, "{ROUTER}:53"/' /etc/dnsproxy/dnsproxy.yaml; systemctl restart dnsproxy
+    """)
+    box.write("/etc/netns/tv/resolv.conf", f"nameserver {ROUTER}\n")
+    host.save_policy("names", of_network.replace("10.88.", "10.1.").replace("example.com", LISTED))
+    chain = block(NETWORK, "nft").replace("lan0", "lan")
+    host.sh(f"cat >>/etc/dnsproxy-rules.nft <<'END'\n{chain}END\nsystemctl reload-or-restart dnsproxy-rules")
+    host.save_policy("laptop", of_laptop.replace("10.88.0.5", "10.1.0.20").replace("git.example.com", VIDEO))
+    host.step("4. Give one machine more names", **{"docs.example.com": LATER})
+
+    assert host.tv_reaches(LISTED, VIDEO, LATER, USUAL, SITES[OTHER]) == [True, True, True, False, False]
+    host.assert_restricted(LISTED, USUAL)
+    host.assert_ends_well("sets.md")
+    host.reboot()
+    wait_for(lambda: host.tv_reaches(LATER) == [True], "the proxy on the inside address")
+    assert host.tv_reaches(SITES[OTHER]) == [False]
 
 
 @pytest.mark.release

@@ -6,6 +6,7 @@ from pathlib import Path
 GUIDE = Path(__file__).parents[3] / "docs/sets.md"
 RELEASED = Path(__file__).parents[2] / "releases/6fbe045a/sets.md"
 RESTRICT, CONTAINER = "Restrict a host", "Restrict a container"
+NETWORK = "Add a network"
 OWN_TABLE = "Use your own table"  # a part of the first step under RESTRICT
 VPN, ADMIT = "Route some names through a VPN", "Admit a DynDNS name"
 
