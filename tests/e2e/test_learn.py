@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
+from helpers.guides.sections import section
 from helpers.patience import wait_for
 from helpers.router.sites import ROOT_ZONE, open_connection, site
 
@@ -72,6 +75,29 @@ def test_a_job_in_audit_mode_gets_a_policy_under_which_it_passes_and_nothing_els
     for found, port in ((FOREIGN, 443), (address(gateway, "git.example.com"), 80)):
         with pytest.raises(OSError):
             open_connection(gateway.client, found, port)
+    gateway.assert_ends_well("learn.md")
+
+
+def test_the_file_of_the_guide_gets_the_policy_that_the_guide_shows(gateway):
+    watching, learned = re.findall(
+        r"```yaml\n(.*?)```", section("learn.md", "1. Watch") + section("learn.md", "2. Read"), re.DOTALL
+    )
+    for file in gateway.policies.iterdir():
+        file.unlink()
+    (gateway.policies / "ci.yaml").write_text(watching)
+    gateway.start()
+    gateway.await_refusal_log()
+    job = {"git.example.com": (22, 443)}
+    work(gateway, job)
+
+    def learn(*options):
+        return gateway.dnsproxy("learn", "ci", *options, "--config", gateway.config).stdout
+
+    up_to_first_entry = learned.partition("  #")[0]
+    wait_for(lambda: up_to_first_entry in learn(), "both connections in the record")
+    assert "learned_default_ci.yaml" in learn("--apply")
+    work(gateway, job)
+    assert address(gateway, "www.example.com") == ""
     gateway.assert_ends_well("learn.md")
 
 

@@ -40,9 +40,9 @@ def python(tmp_path_factory):
 @pytest.mark.parametrize(("code", "output"), EXAMPLES, ids=range(len(EXAMPLES)))
 def test_an_example_prints_what_the_page_says(python, tmp_path, code, output):
     (tmp_path / "policies.d").mkdir()
-    (tmp_path / "policies.d/ci.yaml").write_text(
-        next(text for language, text in BLOCKS if language == "yaml")
-    )
+    short_form, long_form = (text for language, text in BLOCKS if language == "yaml")
+    (tmp_path / "policies.d/ci.yaml").write_text(short_form)
+    (tmp_path / "jobs.yaml").write_text(long_form)
     (tmp_path / "example.zone").write_text(next(text for _, text in BLOCKS if text.startswith("$ORIGIN")))
     with network_namespace():
         run("sh", "-ec", NETWORK)
