@@ -275,14 +275,15 @@ def test_the_map_names_every_page():
 # -- the first screen, and what the tables promise ------------------------------------------------------
 
 
-def test_the_readme_begins_with_the_sample_policy_and_both_commands_and_then_has_the_guides():
+def test_the_readme_begins_with_both_commands_and_the_sample_policy_and_then_has_the_guides():
     lines = (TREE / "README.md").read_text().splitlines()
     first, second = "\n".join(lines[:45]), "\n".join(lines[45:90])
-    excerpt = first.partition("```yaml\n")[2].partition("```")[0]
+    introduction, _, policy = first.partition("```yaml\n")
+    excerpt = policy.partition("```")[0]
     assert "matchPattern" in excerpt
     assert excerpt in (TREE / "config/host/policies.d/names.yaml").read_text()
-    assert "make run" in first
-    assert "make test" in first
+    assert "make run" in introduction
+    assert "make test" in introduction
     assert "pipx install ." in second
     for guide in "sets", "exec", "router", "host", "containers", "kubernetes", "dyndns":
         assert f"docs/{guide}.md" in second

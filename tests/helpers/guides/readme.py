@@ -4,10 +4,11 @@ import re
 from pathlib import Path
 
 _README = (Path(__file__).parents[3] / "README.md").read_text()
+_, _EXAMPLE = _README.split("\n## A policy and its result\n")
 
 
 def _first_block(language: str) -> str:
-    return _README.partition(f"```{language}\n")[2].partition("```")[0]
+    return _EXAMPLE.partition(f"```{language}\n")[2].partition("```")[0]
 
 
 FIRST_TERMINAL = _first_block("sh")  # Its last line runs the daemon.
