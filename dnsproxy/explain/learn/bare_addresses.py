@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from dnsproxy.explain.learn.learn import Observation
 from dnsproxy.explain.own_rules.accepting import accepting_rule
 from dnsproxy.explain.status.findings import BYPASSED, UNRECORDED
-from dnsproxy.proxy.records.senders import UNKNOWN, Sender, in_words
+from dnsproxy.proxy.records.senders import UNKNOWN, in_words
 from dnsproxy.util.text import printable
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from dnsproxy.explain.learn.senders import Row
+    from dnsproxy.explain.learn.rows import RecordRow
 
 _LISTED: Final = 100
 _HEADING: Final = (
@@ -47,16 +46,16 @@ class HostWatch(NamedTuple):
         return cls(is_on, gaps)
 
 
-def is_bare(row: Row) -> bool:
+def is_bare(row: RecordRow) -> bool:
     """Tell whether a row is of a connection to which no name has led, and that no policy denies."""
-    return row["type"] == "connection" and not (row["names"] or row.get("denied-by"))
+    return not (row.is_lookup or row.names or row.observation.denial)
 
 
-def warnings(rows: Sequence[Row]) -> Iterator[str]:
+def warnings(rows: Sequence[RecordRow]) -> Iterator[str]:
     """Yield a rule for each of some bare connections."""
-    passed = [row for row in rows if row["verdict"] == "audited"]
-    refused = [row for row in rows if row["verdict"] == "denied"]
-    if servers := sorted({row["address"] for row in passed if row["port"] == DNS_PORT}):
+    passed = [row for row in rows if not row.was_refused]
+    refused = [row for row in rows if row.was_refused]
+    if servers := sorted({row.observation.address for row in passed if row.port_number == DNS_PORT}):
         yield (
             f"Some queries went directly to {', '.join(servers[:_LISTED])}, so their names were not "
             "recorded. Such a server needs no rule once the queries come to the proxy."
@@ -67,18 +66,19 @@ def warnings(rows: Sequence[Row]) -> Iterator[str]:
         yield _RESTART
 
 
-def _rules(heading: str, rows: Sequence[Row]) -> Iterator[str]:
+def _rules(heading: str, rows: Sequence[RecordRow]) -> Iterator[str]:
     # A rule for another DNS server would open a way around the proxy.
-    rows = [row for row in rows if row["port"] != DNS_PORT]
+    rows = [row for row in rows if row.port_number != DNS_PORT]
     if not rows:
         return
     yield heading
-    for row in sorted(rows[:_LISTED], key=lambda row: (row["address"], row["port"])):
-        port = Observation.from_row(row).port
-        if port and "icmp-type" in row:  # Unlike an entry, a rule can admit other messages than a ping.
-            port = port[0], row["icmp-type"]
-        rule = accepting_rule(row["address"], port)
-        senders = sorted(set(map(Sender.from_json, row.get("senders", ()))) - {UNKNOWN})
+    for row in sorted(rows[:_LISTED], key=lambda row: (row.observation.address, row.port_number)):
+        port = row.observation.port
+        if port and row.icmp_type is not None:
+            # Unlike an entry, a rule can admit other messages than a ping.
+            port = port[0], row.icmp_type
+        rule = accepting_rule(row.observation.address, port)
+        senders = sorted(set(row.senders) - {UNKNOWN})
         yield f"  {rule}   # by {printable(in_words(senders))}" if senders else f"  {rule}"
     if len(rows) > _LISTED:
         yield f"  These are the last {_LISTED} of {len(rows):,} destinations."

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from socket import IPPROTO_UDP
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from dnsproxy.explain.learn import learn
 from dnsproxy.explain.learn.learn import DNS_SERVER, Need, Observation
@@ -13,9 +13,10 @@ from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT, from_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from dnsproxy.explain.learn.learn import Lines
+    from dnsproxy.explain.learn.rows import ChangedAnswer
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.policy import Policy
     from dnsproxy.wire.addresses import Network
@@ -32,14 +33,14 @@ class ChangedAnswers:
     servers: dict[str, list[str]] = field(default_factory=dict)
 
     @classmethod
-    def from_rows(cls, rows: Iterable[Mapping[str, Any]]) -> ChangedAnswers:
-        """Read the rows."""
+    def from_rows(cls, rows: Iterable[ChangedAnswer]) -> ChangedAnswers:
+        """Sort the rows by their kind."""
         found = cls()
         for row in rows:
-            if row["change"] == "stripped":
-                found.stripped.append(Observation((row["name"],), 0, stripped=(row["address"],)))
+            if row.is_stripped:
+                found.stripped.append(Observation((row.name,), 0, stripped=(row.address,)))
             else:
-                found.servers.setdefault(row["address"], []).append(row["name"] or "")
+                found.servers.setdefault(row.address, []).append(row.name)
         return found
 
     def add_zone_servers(

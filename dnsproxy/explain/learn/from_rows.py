@@ -1,13 +1,24 @@
-"""From the rows of the admin API to learned rules, for `dnsproxy learn` and for a review in the dashboard."""
+"""From the record of an endpoint to learned rules, for `dnsproxy learn` and for a review in the dashboard.
+
+Both callers bring two values. The `AuditRecord` is what the endpoint has done, and the `Situation` is how the
+daemon treats it now. Each row of the record then goes one of three ways:
+
+    audited   An audit has seen it, so it can get an entry (learned.py).
+    refused   It was seen only outside of the audit, so it is only reported.
+    bare      It is a connection to which no name has led, under the user's own firewall rules. Their sets get
+              only the addresses of names, so we propose a firewall rule instead (bare_addresses.py).
+
+For example, an audited host under the user's rules has looked up deb.debian.org, and has connected to port 22
+of 192.0.2.1. The name gets an entry. The address gets `ip daddr 192.0.2.1 tcp dport 22 accept` in a warning.
+"""
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeAlias
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
 
 from dnsproxy.explain.learn import bare_addresses
 from dnsproxy.explain.learn.changed_answers import ChangedAnswers
-from dnsproxy.explain.learn.learn import Observation
 from dnsproxy.explain.learn.learned import LearnedRules, learn_rules
 from dnsproxy.explain.learn.senders import SenderRemarks
 from dnsproxy.firewall.rule_lines import UserSet
@@ -22,84 +33,105 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from dnsproxy.config import Config
+    from dnsproxy.explain.learn.learn import Observation
+    from dnsproxy.explain.learn.rows import ChangedAnswer, RecordRow
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.parsing import ParsedFile
 
-Row: TypeAlias = "Mapping[str, Any]"
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditRecord:
+    """What the daemon has recorded of an endpoint."""
+
+    rows: Sequence[RecordRow]
+    changed_answers: Sequence[ChangedAnswer] = ()
+    # The names that only a search list has made, each with the name that the program wanted.
+    variants: Mapping[str, str] = field(default_factory=dict)
+    # If `rows` are only those of one unit, these are all rows of the host. They tell who else uses a name.
+    whole_record: Sequence[RecordRow] = ()
+    caveat: str | None = None  # why some of its traffic is not recorded
 
 
-def is_from_audit(row: Row) -> bool:
-    """Tell whether `learn` takes a row. One from a timed audit may have been refused then, or since."""
-    return row["verdict"] == "audited" or "in-audit" in row
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Situation:
+    """How the daemon treats an endpoint now, and what is around it."""
+
+    settings: Config
+    endpoint: Endpoint
+    is_audited: bool  # All that it does outside of its policies is recorded.
+    is_timed: bool  # Its policies are enforced, so only the rows from a timed audit count.
+    parsed: Mapping[str, ParsedFile] | None = None  # the files that need not be parsed again
+    host_watch: bare_addresses.HostWatch = field(default_factory=bare_addresses.HostWatch)
+    # These two are functions, because the command has to ask the daemon, and seldom needs the answers.
+    running: Callable[[], Sequence[Endpoint]] = list  # all endpoints of the daemon
+    failing_sets: Callable[[], Mapping[str, str]] = dict  # the sets that it cannot fill, with the reasons
+
+    @property
+    def has_own_rules(self) -> bool:
+        """Whether our firewall leaves the endpoint to the user's own rules."""
+        return not governs(self.settings.firewall, self.endpoint)
 
 
 def learn_from_rows(
-    settings: Config,
-    endpoint: Endpoint,
-    rows: Sequence[Row],
-    changed_answers: Sequence[Row],
-    variants: Mapping[str, str],
+    record: AuditRecord,
+    situation: Situation,
     *,
-    is_audited: bool,
-    is_timed: bool,
-    caveat: str | None,
-    running: Callable[[], Sequence[Endpoint]],
     wildcards: Sequence[str] = (),
-    whole_record: Sequence[Row] = (),
     review_path: Path | None = None,
-    parsed: Mapping[str, ParsedFile] | None = None,
-    watch: bare_addresses.HostWatch | None = None,
-    failing_sets: Callable[[], Mapping[str, str]] = dict,
 ) -> LearnedRules:
-    """Return `learn_rules` for the rows of `/v1/seen`, which may be only a part of the `whole_record`.
-
-    `failing_sets` returns the sets that the daemon cannot fill, each with the reason.
-    """
-    audited, refused, bare = [], [], []
-    has_own_rules = not governs(settings.firewall, endpoint)
-    if watch is None or not (has_own_rules and endpoint.is_host):
-        watch = bare_addresses.HostWatch()
-    for row in rows:
-        # The operator may have deleted an entry of an earlier audit mode. It must not come back.
-        is_wanted = "in-audit" in row if is_timed else is_from_audit(row)
-        # Under the user's own rules, we watch only the host's connections. Of other endpoints, we learn only
-        # the connections that those rules have refused.
-        is_from_own_rules = has_own_rules and (endpoint.is_host or not is_wanted)
-        if is_from_own_rules and bare_addresses.is_bare(row):  # No entry of a policy would open it.
-            bare.append(row)
-        elif is_wanted:
-            audited.append(Observation.from_row(row))
-        else:
-            refused.append(Observation.from_row(row))
+    """Return `learn_rules` for a record, and warn of the problems that no entry of a policy can solve."""
+    audited, refused, bare = _sort_rows(record.rows, situation)
+    is_watched_host = situation.has_own_rules and situation.endpoint.is_host
+    watch = situation.host_watch if is_watched_host else bare_addresses.HostWatch()
     learned = learn_rules(
-        settings,
-        endpoint,
+        situation.settings,
+        situation.endpoint,
         audited,
         refused,
         wildcards,
-        variants,
-        is_audited=is_audited,
-        answers=ChangedAnswers.from_rows(changed_answers),
-        senders=SenderRemarks(whole_record or rows),
-        is_timed=is_timed,
-        running=running,
+        record.variants,
+        is_audited=situation.is_audited,
+        answers=ChangedAnswers.from_rows(record.changed_answers),
+        senders=SenderRemarks(record.whole_record or record.rows),
+        is_timed=situation.is_timed,
+        running=situation.running,
         review_path=review_path,
-        parsed=parsed,
+        parsed=situation.parsed,
         saw_connections=watch.is_on or bool(bare),
     )
 
-    # Warn of the problems that no entry of a policy can solve.
     # The daemon itself creates the sets in its own table, so only those of the user can be missing.
     user_sets = [text for text in learned.sets if has_user_set([text])]
-    unfilled = _about_failing_sets(user_sets, failing_sets()) if user_sets else ()
+    unfilled = _about_failing_sets(user_sets, situation.failing_sets()) if user_sets else ()
     if unsettled := [*unfilled, *watch.gaps, *bare_addresses.warnings(bare)]:
         learned = replace(learned, warnings=[*learned.warnings, *unsettled], complete=False)
-    if private := _private_in_audit(rows, learned, settings):
+    if private := _private_in_audit(record.rows, learned, situation.settings):
         warning = f"The audit kept these private addresses closed, and the new entries open them: {private}"
         learned = replace(learned, warnings=[*learned.warnings, warning])
-    if caveat:
-        return replace(learned, warnings=[*learned.warnings, caveat], complete=False)
+    if record.caveat:
+        return replace(learned, warnings=[*learned.warnings, record.caveat], complete=False)
     return learned
+
+
+def _sort_rows(
+    rows: Sequence[RecordRow], situation: Situation
+) -> tuple[list[Observation], list[Observation], list[RecordRow]]:
+    """Return what was audited, what was refused, and the bare connections."""
+    audited, refused, bare = [], [], []
+    has_own_rules = situation.has_own_rules
+    for row in rows:
+        # The operator may have deleted an entry of an earlier audit mode. It must not come back.
+        is_wanted = row.in_timed_audit if situation.is_timed else row.is_from_audit
+        # Under the user's own rules, we watch only the host's connections. Of other endpoints, we learn only
+        # the connections that those rules have refused.
+        is_from_own_rules = has_own_rules and (situation.endpoint.is_host or not is_wanted)
+        if is_from_own_rules and bare_addresses.is_bare(row):  # No entry of a policy would open it.
+            bare.append(row)
+        elif is_wanted:
+            audited.append(row.observation)
+        else:
+            refused.append(row.observation)
+    return audited, refused, bare
 
 
 def _about_failing_sets(needed: Sequence[str], failing: Mapping[str, str]) -> Iterator[str]:
@@ -112,15 +144,16 @@ def _about_failing_sets(needed: Sequence[str], failing: Mapping[str, str]) -> It
             yield from (f"  {reason}" for reason in reasons if reason)
 
 
-def _private_in_audit(rows: Sequence[Row], learned: LearnedRules, settings: Config) -> str:
+def _private_in_audit(rows: Sequence[RecordRow], learned: LearnedRules, settings: Config) -> str:
     """List the private addresses that a timed audit has refused, and that get an entry."""
     subjects = {proposal.subject for proposal in learned.proposals}
     private, inside = tuple(settings.policy.private), inside_prefixes(settings)
     found = set()
     for row in rows:
-        if "in-audit" not in row or "denied-by" in row or row["type"] != "connection":
+        if row.is_lookup or not row.in_timed_audit or row.observation.denial:
             continue
-        has_entry = any(text.removesuffix(".") in subjects for text in (row["address"], *row["names"]))
-        if has_entry and not name_may_open(from_text(row["address"]), private, inside=inside):
-            found.add(row["address"])
+        address = row.observation.address
+        has_entry = any(text.removesuffix(".") in subjects for text in (address, *row.names))
+        if has_entry and not name_may_open(from_text(address), private, inside=inside):
+            found.add(address)
     return ", ".join(sorted(found))

@@ -20,7 +20,7 @@ from dataclasses import replace
 from functools import cache
 from ipaddress import ip_address, ip_network
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.entries import homes, overrides
@@ -94,18 +94,6 @@ class Observation(NamedTuple):
     stripped: tuple[str, ...] = ()  # addresses that the answers for its name keep only with permission
     open_ports: tuple[str, ...] = ()  # that other names had opened at the addresses of its name
 
-    @classmethod
-    def from_row(cls, row: Mapping[str, Any]) -> Observation:
-        """Read a row of `/v1/seen`."""
-        if row["type"] == "name":
-            open_ports = tuple(row.get("open-ports") or ())
-            return cls((row["name"],), row["count"], denial=row.get("denied-by") or "", open_ports=open_ports)
-        (port,) = _ports(f"{row['port']}/{row['protocol'].upper()}")
-        # Of all ICMP messages, an entry can allow only a ping, which is the only request in common use.
-        port = next((ping for ping in icmp.PINGS if ping[0] == port[0]), port)
-        denial, checks = row.get("denied-by") or "", tuple(row.get("checks") or ())
-        return cls(tuple(row["names"]), row["count"], row["address"], port, denial, checks)
-
     @property
     def subjects(self) -> tuple[str, ...]:
         """Its names, or else its address."""
@@ -146,13 +134,13 @@ def without_denied(
 
 
 def needs(
-    rows: Iterable[Observation | Mapping[str, Any]],
+    observations: Iterable[Observation],
     *,
     ports_known: bool = True,
     permitted: Sequence[Network] = (),
     prefixes: tuple[Network, ...] = (),
 ) -> list[Need]:
-    """Return the needs in some observations, or in rows of `/v1/seen`.
+    """Return the needs in some observations.
 
     The firewall sees an address only, so all names of the address get the port of a connection. Without our
     firewall nobody reports connections: then the ports are not known, and every port is needed. `permitted`
@@ -161,8 +149,7 @@ def needs(
     counts: Counter[str] = Counter()
     ports: defaultdict[str, set[str]] = defaultdict(set)
     private: defaultdict[str, set[str]] = defaultdict(set)
-    for row in rows:
-        seen = row if isinstance(row, Observation) else Observation.from_row(row)
+    for seen in observations:
         for subject in seen.subjects:
             if seen.port is None:  # This is a lookup, and not a connection.
                 counts[subject] += seen.times
@@ -375,13 +362,13 @@ def document(endpoint: Endpoint, lines: Lines, path: Path, *, audit: bool = Fals
 
 
 def _propose(need: Need) -> Proposal | NoProposal:
-    ports = None if need.ports is None else [port for text in need.ports for port in _ports(text)]
+    ports = None if need.ports is None else [port for text in need.ports for port in read_ports(text)]
     if need.is_name:
-        # `_ports` has read 443/TLS as TCP port 443, so the checks are passed separately, by port number.
+        # `read_ports` has read 443/TLS as TCP port 443, so the checks are passed separately, by port number.
         checked: dict[int, list[Check]] = {}
         for text in need.ports or ():
             if check := _check(text):
-                checked.setdefault(_ports(text)[0][1], []).append(check)
+                checked.setdefault(read_ports(text)[0][1], []).append(check)
         return propose(
             Blocked(name=_written(need.subject), ports=ports, private=need.private, checked=checked)
         )
@@ -428,7 +415,7 @@ def _times(count: int) -> str:
 
 def allows(policy: Policy, endpoint: Endpoint, need: Need) -> bool:
     """Tell whether a policy lets an endpoint ask for a name, and connect on all its ports."""
-    ports = [(port, _check(text)) for text in need.ports or () for port in _ports(text)]
+    ports = [(port, _check(text)) for text in need.ports or () for port in read_ports(text)]
     if not need.is_name:
         found, address = policy.connections(endpoint), from_text(need.subject)
         strict = found._replace(restricted=True, checked=())  # as it will be beside the learned policy
@@ -452,7 +439,7 @@ def allows(policy: Policy, endpoint: Endpoint, need: Need) -> bool:
     )
 
 
-def _ports(text: str) -> list[Port]:
+def read_ports(text: str) -> list[Port]:
     """Read `443/TCP`, `443/TLS`, `443` for TCP and UDP, `ping`, or `0/47` for a protocol without ports."""
     if text == PING:
         return list(icmp.PINGS)

@@ -3,39 +3,31 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from dnsproxy.proxy.records.senders import UNKNOWN, Sender, in_words
 from dnsproxy.rules.units import template_of
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
+    from collections.abc import Collection, Iterable, Sequence
 
-Row: TypeAlias = "Mapping[str, Any]"
+    from dnsproxy.explain.learn.rows import RecordRow
 
 LISTED: Final = 20  # names and addresses in one warning
-
-
-def _senders(row: Row) -> list[Sender]:
-    return [Sender.from_json(sender) for sender in row.get("senders", ())]
-
-
-def _subjects(row: Row) -> Sequence[str]:
-    return [row["name"]] if row["type"] == "name" else row["names"] or [row["address"]]
 
 
 class SenderRemarks:
     """Tells who has used the names and addresses in some rows."""
 
-    def __init__(self, rows: Iterable[Row] = ()) -> None:
+    def __init__(self, rows: Iterable[RecordRow] = ()) -> None:
         self._certain: defaultdict[str, list[Sender]] = defaultdict(list)
         # Those who have connected to an address that has other names too.
         self._possible: defaultdict[str, list[Sender]] = defaultdict(list)
         for row in rows:
-            subjects = _subjects(row)
+            subjects = row.observation.subjects
             users = self._certain if len(subjects) == 1 else self._possible
             for subject in subjects:
-                users[subject] += _senders(row)
+                users[subject] += row.senders
 
     def about(self, subjects: Collection[str]) -> str:
         """Return the end of the remark for a line that stands for some names or addresses, or ""."""
@@ -60,49 +52,51 @@ class UnitRecord:
     `subjects` are the names and addresses in its `rows`, and `warnings` tell what may be missing or too much.
     """
 
-    def __init__(self, unit: str, rows: Sequence[Row]) -> None:
+    def __init__(self, unit: str, rows: Sequence[RecordRow]) -> None:
         self._unit = unit
-        asked = {row["name"] for row in rows if row["type"] == "name" and self._is_from_unit(row)}
+        own_rows = [row for row in rows if self._is_from_unit(row)]
+        asked = {row.names[0] for row in own_rows if row.is_lookup}
+        self.subjects = set(asked)
         connections, ambiguous = [], set()
-        for row in rows:
-            if row["type"] == "connection" and self._is_from_unit(row):
+        for row in own_rows:
+            if not row.is_lookup:
                 # An address can have several names. Prefer the names that this unit has looked up itself.
-                names = [name for name in row["names"] if name in asked] or row["names"]
+                names = [name for name in row.names if name in asked] or row.names
                 if len(names) > 1:
                     ambiguous.update(set(names) - asked)
-                connections.append({**row, "names": names})
-        self.subjects = asked.union(*map(_subjects, connections))
-        lookups = [row for row in rows if row["type"] == "name" and row["name"] in self.subjects]
-        self.rows: list[Row] = [*lookups, *connections]
+                connection = row.with_names(names)
+                connections.append(connection)
+                self.subjects.update(connection.observation.subjects)
+        lookups = [row for row in rows if row.is_lookup and row.names[0] in self.subjects]
+        self.rows = [*lookups, *connections]
 
         self.warnings = []
         if ambiguous:
             self.warnings.append(
                 f"These names share an address, and it may not need all: {_listed(ambiguous)}"
             )
-        for kind, words in ("name", "lookups"), ("connection", "connections"):
+        for is_lookup, words in (True, "lookups"), (False, "connections"):
             unassigned: set[str] = set()
             for row in rows:
-                if row["type"] == kind and _lacks_unit(row):
-                    unassigned.update(_subjects(row))
+                if row.is_lookup == is_lookup and _lacks_unit(row):
+                    unassigned.update(row.observation.subjects)
             if missing := unassigned - self.subjects:
                 self.warnings.append(f"These {words} have no known unit, and get no line: {_listed(missing)}")
 
-    def _is_from_unit(self, row: Row) -> bool:
-        return any(self._unit in (sender.unit, template_of(sender.unit)) for sender in _senders(row))
+    def _is_from_unit(self, row: RecordRow) -> bool:
+        return any(self._unit in (sender.unit, template_of(sender.unit)) for sender in row.senders)
 
 
-def units_in(rows: Iterable[Row]) -> list[str]:
+def units_in(rows: Iterable[RecordRow]) -> list[str]:
     """Return the services that are among the senders."""
     units: set[str] = set()
     for row in rows:
-        units.update(sender.unit for sender in _senders(row))
+        units.update(sender.unit for sender in row.senders)
     return sorted(unit for unit in units if unit.endswith(".service"))
 
 
-def _lacks_unit(row: Row) -> bool:
-    senders = _senders(row)
-    return not senders or not all(sender.unit for sender in senders)
+def _lacks_unit(row: RecordRow) -> bool:
+    return not row.senders or not all(sender.unit for sender in row.senders)
 
 
 def _listed(subjects: Collection[str]) -> str:

@@ -5,7 +5,8 @@ from helpers.router.home import document
 
 from dnsproxy import config
 from dnsproxy.explain.learn.bare_addresses import HostWatch
-from dnsproxy.explain.learn.from_rows import is_from_audit, learn_from_rows
+from dnsproxy.explain.learn.from_rows import AuditRecord, Situation, learn_from_rows
+from dnsproxy.explain.learn.rows import RecordRow
 from dnsproxy.explain.status.findings import BYPASSED
 from dnsproxy.sources import inputs
 
@@ -34,13 +35,26 @@ AUDIT = policy(mode="audit", allow=[])
 
 @pytest.fixture
 def learn(tmp_path):
-    def run(rows, documents=AUDIT, more_settings="", who="ci", variants=None, **options):
+    def run(
+        rows,
+        documents=AUDIT,
+        more_settings="",
+        who="ci",
+        variants=None,
+        caveat=None,
+        review_path=None,
+        **options,
+    ):
         settings = config.read(more_settings or "{}", str(tmp_path / "dnsproxy.yaml"))
         settings.policy.directory.mkdir(exist_ok=True)
         (settings.policy.directory / "all.yaml").write_text(CI + documents)
         table, _ = inputs.load(inputs.policies(settings), settings)
-        options = {"is_audited": True, "is_timed": False, "caveat": None, "running": list} | options
-        return learn_from_rows(settings, table.named(who), rows, [], variants or {}, **options)
+        record = AuditRecord(
+            rows=list(map(RecordRow.from_json, rows)), variants=variants or {}, caveat=caveat
+        )
+        options = {"is_audited": True, "is_timed": False} | options
+        situation = Situation(settings=settings, endpoint=table.named(who), **options)
+        return learn_from_rows(record, situation, review_path=review_path)
 
     return run
 
@@ -61,7 +75,7 @@ def test_what_was_refused_is_reported_and_not_learned(learn):
 
 def test_a_timed_audit_adds_only_its_own_rows_to_the_present_policy(learn):
     rows = [lookup("earlier.test"), lookup("a.test", "denied") | IN_AUDIT]
-    assert all(map(is_from_audit, rows))
+    assert all(RecordRow.from_json(row).is_from_audit for row in rows)
     learned = learn(rows, policy(allow=["old.test"]), is_timed=True, is_audited=False)
     assert (subjects(learned), learned.change.path.name) == (["a.test"], "all.yaml")
     assert "earlier.test: seen only outside of the timed audit" in said(learned)
@@ -90,7 +104,7 @@ def test_a_variant_of_a_search_list_is_learned_only_if_its_refusal_would_end_the
         ([], AUDIT, {"caveat": "the record has a gap"}, "the record has a gap"),
         ([], policy(mode="audit", allow=[], resolve=["*"]), {}, "look up every name"),
         ([], policy(mode="audit", allow=[{"name": "b.test", "set": "4#inet#t#s"}]), {}, "none of your sets"),
-        ([], policy("host", mode="audit", allow=[]), {"who": "host", "watch": GAP}, "bypass the proxy"),
+        ([], policy("host", mode="audit", allow=[]), {"who": "host", "host_watch": GAP}, "bypass the proxy"),
         ([], AUDIT, {"more_settings": OUR_FIREWALL}, "no port is allowed, for a.test."),
         ([connection("192.0.2.1", 22, verdict="denied")], AUDIT, {}, "have refused these destinations"),
     ],
@@ -102,7 +116,7 @@ def test_a_result_that_may_miss_something_is_not_complete(learn, rows, documents
 
 
 def test_the_gaps_of_the_host_do_not_concern_a_client(learn):
-    learned = learn([lookup("a.test")], watch=GAP)
+    learned = learn([lookup("a.test")], host_watch=GAP)
     assert learned.complete
     assert "saw only names" in said(learned)
 

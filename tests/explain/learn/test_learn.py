@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from helpers.commands.admin_world import World, rows
+from helpers.commands.admin_world import World, observations
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -81,7 +81,7 @@ class Job(World):
 
     @property
     def needs(self):
-        return needs(rows(seen(self.state, CI)))
+        return needs(observations(seen(self.state, CI)))
 
     def learned(self, folder):
         """Return the lines, the needs without one, and the text of the policy."""
@@ -334,7 +334,7 @@ def test_a_name_with_private_addresses_keeps_them(job, tmp_path):
 
 def test_ports_are_left_open_where_nobody_sees_connections(job, tmp_path):
     job.ask("pkgs.example.org")
-    found = needs(rows(seen(job.state, CI)), ports_known=False)
+    found = needs(observations(seen(job.state, CI)), ports_known=False)
     lines, _ = lines_for(found, job.policy, job.endpoint())
     text = document(job.endpoint(), lines, place(tmp_path, job.endpoint()))
     assert '  - "pkgs.example.org"  # asked once\n' in text
@@ -411,5 +411,5 @@ def test_where_ports_are_unknown_a_name_that_is_only_looked_up_still_gets_none(j
     expected = {"a.example.org.": None, "_dmarc.example.org.": (), "4.3.2.1.in-addr.arpa.": ()}
     for name in expected:
         job.ask(name)
-    found = needs(rows(seen(job.state, CI)), ports_known=False)
+    found = needs(observations(seen(job.state, CI)), ports_known=False)
     assert {need.subject: need.ports for need in found} == expected

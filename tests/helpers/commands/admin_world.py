@@ -21,6 +21,7 @@ from dnsproxy.dyndns.documents import Documents
 from dnsproxy.dyndns.service import Domains
 from dnsproxy.dyndns.status import Event, RecordView, status
 from dnsproxy.errors import RightsError
+from dnsproxy.explain.learn.rows import RecordRow
 from dnsproxy.namemanager.manager import NameManager
 from dnsproxy.namemanager.tracker import Tracker
 from dnsproxy.observe.losses import Arrivals
@@ -255,6 +256,11 @@ class World(Core):
 def plain(row: Row) -> dict:
     """Return a row as its reader gets it."""
     return json.loads(json.dumps(row, default=Row.as_json))
+
+
+def observations(steps) -> list:
+    """Return a listing of `/v1/seen` as `learn` reads it."""
+    return [RecordRow.from_json(row).observation for row in rows(steps)]
 
 
 def rows(steps) -> list[dict]:
