@@ -217,7 +217,7 @@ class World(Core):
         """Follow the rulebook."""
         super().enforce(force)
 
-    async def applied(self, *, elements: bool) -> None:
+    async def applied(self) -> None:
         """Wait for nothing, because the manager runs only within `writing`."""
 
     async def reach(self, address: str, port: int) -> str:

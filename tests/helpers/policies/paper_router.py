@@ -80,7 +80,7 @@ class PaperRouter:
     def apply(self, _force):
         self.rebuilds += 1
 
-    async def applied(self, **_):
+    async def applied(self):
         pass
 
     async def remember(self, key, value):
