@@ -150,7 +150,9 @@ class Table:
     def steps_named(self, name: str, chains: Iterable[str] | None = None) -> Iterator[Expression]:
         """Yield the expressions of one kind in the rules of some chains, or of all."""
         packed_name = f"{name}\0".encode()
-        for chain in self.chains if chains is None else chains:
+        if chains is None:
+            chains = self.chains
+        for chain in chains:
             for rule in self.chains[chain]:
                 if packed_name in rule.packed:  # This spares decoding the other rules.
                     yield from (step for step in self.expressions(rule) if step.name == name)

@@ -54,7 +54,8 @@ class InheritedNames:
 
     def keep_only(self, endpoint: str, has_addresses: Callable[[bytes], bool]) -> None:
         """Drop the names whose addresses have ended."""
-        if ended := [name for name in self.of(endpoint) if not has_addresses(name)]:
+        ended = [name for name in self.of(endpoint) if not has_addresses(name)]
+        if ended:
             self._names[endpoint].difference_update(ended)
             self._note_change(endpoint, ended)
 
@@ -74,7 +75,10 @@ class InheritedNames:
         """Add rows as `Seen.take` does, in one step for each endpoint."""
         unsaved, self._unsaved = self._unsaved, set()
         rows.update(dict.fromkeys(unsaved))  # A row that gets no names below is deleted.
-        for endpoint in list(self._names) if whole else set(map(_endpoint_of, unsaved)):
+        changed_endpoints = {_endpoint_of(row) for row in unsaved}
+        # The list is a copy, because endpoints come and go between two steps.
+        endpoints = list(self._names) if whole else changed_endpoints
+        for endpoint in endpoints:
             texts = defaultdict(list)
             for name in self.of(endpoint):
                 texts[_row_of(endpoint, name)].append(name.decode("latin-1"))
