@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
 
 pytest_plugins = ["helpers.collection"]
+pytest.register_assert_rewrite("helpers.router.tenant_site")  # It has the whole body of two tests.
 
 # A shell has its background jobs ignore SIGINT, and so would every program that the tests start.
 signal.signal(signal.SIGINT, signal.default_int_handler)

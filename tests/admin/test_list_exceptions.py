@@ -7,8 +7,8 @@ from math import inf
 from unittest.mock import create_autospec
 
 import pytest
-from admin.test_policy_diff import CI, PEER, policy
 from helpers.commands.admin_world import World, plain
+from helpers.policies.ci_documents import CI, PEER, policy
 from helpers.variants import exhaustive_after
 
 from dnsproxy.admin import entry_table

@@ -4,7 +4,12 @@ import json
 import random
 
 import pytest
-from admin.test_uses import HOUR, Router, _firewall, policy  # noqa: F401 - the fixture applies here too
+from helpers.commands.use_world import (
+    HOUR,
+    Router,
+    firewall_in_place,  # noqa: F401 - this fixture applies to all tests
+    policy,
+)
 from helpers.variants import exhaustive_after
 
 from dnsproxy.admin import entry_table

@@ -6,6 +6,7 @@ from math import inf
 
 import pytest
 from helpers.commands.admin_world import World, plain
+from helpers.policies.ci_documents import CI, PEER, policy
 from helpers.router.home import cilium, dns_rule, document, native
 
 from dnsproxy.admin import grants
@@ -21,14 +22,8 @@ from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.sources.source import Contribution, FixedSource
 from dnsproxy.wire import addresses, names
 
-CI = document("Endpoint", "ci", addresses=["10.1.0.5"])
 LAN = document("Endpoint", "lan", addresses=["10.1.0.0/24"])
-PEER = "10.1.0.5", 40_000
 ADDRESS = "93.184.216.34"
-
-
-def policy(name="ci", **spec):
-    return document("EgressPolicy", name, endpointSelector={"matchLabels": {"app": "ci"}}, **spec)
 
 
 async def having_used(documents, name="a.test", address=ADDRESS):

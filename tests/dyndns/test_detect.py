@@ -6,7 +6,7 @@ import asyncio
 from ipaddress import ip_network
 
 import pytest
-from dyndns.sources.test_router import address
+from helpers.dyndns.upnp import address
 from helpers.dyndns.web_server import SILENCE, reply, serving
 
 from dnsproxy.dyndns.agreement import is_witness

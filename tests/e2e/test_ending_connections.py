@@ -7,11 +7,10 @@ import subprocess
 from contextlib import ExitStack
 
 import pytest
-from e2e.test_firewall import reaches
-from e2e.test_own_sets import stop_server
 from helpers.guides.sets_guide import block
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
+from helpers.router.home import connects
 from helpers.router.restricted_host import pings
 from helpers.router.shipped_rules import (
     DENIED,
@@ -25,6 +24,7 @@ from helpers.router.shipped_rules import (
     carries_data,
     restricted,
 )
+from helpers.router.sites import stop_server
 
 pytestmark = pytest.mark.kernel
 
@@ -188,13 +188,13 @@ def test_a_client_reaches_only_dns_dhcp_and_ping_of_the_host(name):
         dhcp.settimeout(PATIENCE)
 
         for address in "10.1.0.1", "fd00:1::1", "192.0.2.1":
-            assert not reaches(site.client, address, 22)
+            assert not connects(site.client, address, 22)
             assert pings(site.client, address)
-        assert reaches(site.client, "10.1.0.1", 53)
+        assert connects(site.client, "10.1.0.1", 53)
         site.client.run("bash", "-c", "echo -n lease >/dev/udp/10.1.0.1/67")
         assert dhcp.recv(9) == b"lease"
-        assert reaches(site.other, "10.2.0.1", 22)
-        assert reaches(site.router, "fd00:1::5", 22)
+        assert connects(site.other, "10.2.0.1", 22)
+        assert connects(site.router, "fd00:1::5", 22)
 
 
 def test_the_recipe_for_a_bridge_with_the_uplink_keeps_logins_from_that_network():
@@ -203,7 +203,7 @@ def test_the_recipe_for_a_bridge_with_the_uplink_keeps_logins_from_that_network(
     both = {"family": socket.AF_INET6, "dualstack_ipv6": True}
     with sites.site() as site, site.router.call(lambda: socket.create_server(("::", 22), **both)):
         site.router.run("nft", "-f", "-", stdin=kept)
-        assert [reaches(site.client, address, 22) for address in ("10.1.0.1", "fd00:1::1")] == [True, True]
+        assert [connects(site.client, address, 22) for address in ("10.1.0.1", "fd00:1::1")] == [True, True]
 
 
 def test_a_connection_ends_with_its_grant():

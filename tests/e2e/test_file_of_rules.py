@@ -6,10 +6,10 @@ from pathlib import Path
 
 import dns.message
 import pytest
-from e2e.test_firewall import reaches
 from helpers.guides.sets_guide import RESTRICT, block
 from helpers.patience import wait_for
 from helpers.router.firewall_world import send_igmp_report
+from helpers.router.home import connects
 from helpers.router.sites import site
 
 from dnsproxy.install import sets_setup, setups
@@ -121,7 +121,7 @@ def test_other_translated_connections_stay_closed(host):
     other_nat = "chain out { type nat hook output priority -100; tcp dport 443 dnat to 198.51.100.2; }"
     host.router.run("nft", f"table ip other {{ {other_nat}; }}")
     with host.serve():
-        assert not reaches(host.router, "198.51.100.3")
+        assert not connects(host.router, "198.51.100.3")
 
 
 def test_the_host_stays_in_its_multicast_groups(host):

@@ -3,9 +3,10 @@
 import json
 
 import pytest
-from e2e.test_firewall import OTHER, WWW, ZONES, ask, command, reaches
 from helpers.commands.command_line import DEMO
 from helpers.router import sites
+from helpers.router.gateway import OTHER, WWW, ZONES, ask, command, said
+from helpers.router.home import connects
 from helpers.router.sites import ENDPOINTS, mac_of, site
 from helpers.router.unit_site import change, unit_site
 
@@ -26,11 +27,6 @@ def codes(place):
     return [finding["code"] for finding in place.admin("GET", "/v1/status")["findings"]]
 
 
-def said(place, *words):
-    done = command(place, *words, check=False)
-    return done.returncode, " ".join(done.stdout.split())
-
-
 def test_a_device_behind_an_unlisted_interface_is_outside_until_the_restart(router):
     router.start()
     router.client.run("ip", "address", "add", "10.2.0.5/32", "dev", "lo")
@@ -38,7 +34,7 @@ def test_a_device_behind_an_unlisted_interface_is_outside_until_the_restart(rout
     router.client.run(*forged, check=False)
     assert codes(router) == [], "the device itself has sent nothing yet"
 
-    assert reaches(router.other, OTHER)
+    assert connects(router.other, OTHER)
     for words in (["status"], ["doctor"], ["why", OTHER, "-e", "other"]):
         code, text = said(router, *words)
         assert (code, "behind the interface other" in text) == (1, True), text
@@ -65,7 +61,7 @@ def test_outsiders_are_found_by_their_mac_and_behind_routers_but_not_behind_the_
     router.router.route("default", "192.0.2.53")
     router.router.route("10.3.0.0/24", "10.2.0.5")
     router.start()
-    assert reaches(router.other, OTHER)
+    assert connects(router.other, OTHER)
     for claim in (f'macs: ["{mac_of(router.other)}"]', "addresses: [10.2.0.0/24]", "addresses: [10.3.0.5]"):
         assert codes_with(claim) == ["outside-firewall"], claim
     for address in ("10.9.0.5", "192.0.2.53", "10.2.0.6", "0.0.0.0/0"):

@@ -6,15 +6,11 @@ import json
 
 import pytest
 from helpers.patience import wait_for
+from helpers.router.gateway import OTHER, OTHER6, WWW, WWW6, ZONES, ask, command
+from helpers.router.home import connects
 from helpers.router.sites import ENDPOINTS, POLICY, open_connection, site
 
 pytestmark = pytest.mark.kernel
-
-WWW, OTHER, WWW6, OTHER6 = "198.51.100.1", "198.51.100.2", "2001:db8:1::1", "2001:db8:1::2"
-ZONES = {
-    "open.test": f"www A {WWW}\nwww AAAA {WWW6}",
-    "new.test": f"api CNAME edge\nedge A {WWW}\ncdn A {OTHER}",
-}
 
 
 @pytest.fixture
@@ -27,39 +23,21 @@ def gateway():
             yield made
 
 
-def reaches(namespace, address, port=443):
-    try:
-        open_connection(namespace, address, port).close()
-    except OSError:
-        return False
-    return True
-
-
-def ask(namespace, name, server="10.1.0.1", kind="A", source="0.0.0.0"):
-    words = ("+short", "+tries=1", "+time=10", "-b", source, name, kind)
-    found = namespace.run("dig", f"@{server}", *words, check=False)
-    return found.stdout.split()
-
-
-def command(gateway, *words, check=True):
-    return gateway.dnsproxy(*words, "--config", str(gateway.config), check=check)
-
-
 def test_a_client_reaches_the_addresses_of_its_names_and_nothing_else(gateway):
     for name_kind, opened, closed in (("A", WWW, OTHER), ("AAAA", WWW6, OTHER6)):
-        assert not reaches(gateway.client, opened)
+        assert not connects(gateway.client, opened)
         assert ask(gateway.client, "www.open.test", kind=name_kind) == [opened]
-        assert reaches(gateway.client, opened)
-        assert not reaches(gateway.client, closed)
-        assert not reaches(gateway.client, opened, 80)
-    assert not reaches(gateway.other, WWW)
+        assert connects(gateway.client, opened)
+        assert not connects(gateway.client, closed)
+        assert not connects(gateway.client, opened, 80)
+    assert not connects(gateway.other, WWW)
     assert command(gateway, "status").stdout.split("\n")[0].split()[1] == "ENFORCING:"
 
 
 def test_another_address_of_a_client_and_the_other_family_go_around_nothing(gateway):
     gateway.client.address("router", "10.1.0.99/24")
     assert not reaches_from(gateway.client, "10.1.0.99", WWW)
-    assert not reaches(gateway.client, OTHER6)
+    assert not connects(gateway.client, OTHER6)
 
 
 def reaches_from(namespace, source, address):
@@ -71,31 +49,31 @@ def test_a_flush_a_crash_and_a_stop_leave_it_in_force(gateway):
     ask(gateway.client, "www.open.test")
     for event in (lambda: gateway.router.run("nft", "flush", "ruleset"), gateway.kill):
         event()
-        assert reaches(gateway.client, WWW)
-        assert not reaches(gateway.client, OTHER)
+        assert connects(gateway.client, WWW)
+        assert not connects(gateway.client, OTHER)
     gateway.start()
     assert ask(gateway.client, "www.open.test") == [WWW]
     assert gateway.stop() == 0
-    assert reaches(gateway.client, WWW)
-    assert not reaches(gateway.client, OTHER)
+    assert connects(gateway.client, WWW)
+    assert not connects(gateway.client, OTHER)
 
 
 def test_it_is_removed_by_one_command_but_not_under_a_running_daemon(gateway):
     refused = command(gateway, "firewall", "off", check=False)
     assert (refused.returncode, "stop it" in refused.stderr) == (4, True)
-    assert not reaches(gateway.client, OTHER)
+    assert not connects(gateway.client, OTHER)
     gateway.stop()
     assert "dnsproxy restricts nothing any more" in command(gateway, "firewall", "off").stdout
-    assert reaches(gateway.client, OTHER)
+    assert connects(gateway.client, OTHER)
 
 
 def test_an_endpoint_without_a_policy_reaches_everything_and_a_policy_ends_that(gateway):
     (gateway.policies / "policy.yaml").write_text("# no policy")
     command(gateway, "reload")
-    wait_for(lambda: reaches(gateway.client, OTHER), "the open firewall")
+    wait_for(lambda: connects(gateway.client, OTHER), "the open firewall")
     (gateway.policies / "policy.yaml").write_text(POLICY)
     command(gateway, "reload")
-    wait_for(lambda: not reaches(gateway.client, OTHER), "the closed firewall")
+    wait_for(lambda: not connects(gateway.client, OTHER), "the closed firewall")
 
 
 def test_names_gain_and_lose_ports_while_the_sets_follow(gateway):
@@ -108,8 +86,8 @@ def test_names_gain_and_lose_ports_while_the_sets_follow(gateway):
         (gateway.policies / "policy.yaml").write_text(POLICY.replace("*.open.test:443/TCP", rule))
         command(gateway, "reload")
         assert ask(gateway.client, "www.open.test") == [WWW]
-        assert reaches(gateway.client, WWW)
-        assert not reaches(gateway.client, OTHER)
+        assert connects(gateway.client, WWW)
+        assert not connects(gateway.client, OTHER)
         table = gateway.router.run("nft", "list", "table", "inet", "dnsproxy").stdout
         assert {kind for kind in ("addr", "port") if f"set ep.default.client.{kind}4" in table} == kinds
 
@@ -119,8 +97,8 @@ def test_audit_mode_refuses_nothing_and_says_so(gateway):
     (gateway.policies / "policy.yaml").write_text(other.replace("spec:", "spec:\n  mode: audit"))
     command(gateway, "reload")
     assert ask(gateway.client, "www.open.test") == [WWW]
-    wait_for(lambda: reaches(gateway.client, WWW), "the firewall in audit mode")
-    assert reaches(gateway.client, OTHER6)
+    wait_for(lambda: connects(gateway.client, WWW), "the firewall in audit mode")
+    assert connects(gateway.client, OTHER6)
     log = gateway.directory / "events.jsonl"
     wait_for(
         lambda: '"verdict":"audited","reason":"no rule allows this name"' in log.read_text(), "the event"
@@ -142,7 +120,7 @@ def remove_the_endpoint(gateway):
 
 def clean_the_cache(gateway):
     command(gateway, "cache", "clean", "--force")
-    assert reaches(gateway.client, WWW)
+    assert connects(gateway.client, WWW)
     command(gateway, "cache", "clean", "--force", "-p", "*.open.test", "--cut-connections")
 
 
@@ -163,7 +141,7 @@ def test_a_download_that_the_server_drives_ends_by_revocation(gateway, revoke):
     for client, server in downloads:
         with client, server, pytest.raises(ConnectionResetError):
             flows(client, server, 100_000)
-    assert not reaches(gateway.client, WWW)
+    assert not connects(gateway.client, WWW)
 
 
 def accepted(listener):
@@ -213,7 +191,7 @@ def test_a_granted_name_is_open_for_its_endpoint_and_port_until_it_is_revoked(ga
     server = wait_for(lambda: accepted(gateway.listener), "the connection")
     command(gateway, "reload")
     assert ask(gateway.client, "edge.new.test") == [WWW]
-    assert not reaches(gateway.client, WWW, 80)
+    assert not connects(gateway.client, WWW, 80)
     assert ask(gateway.other, "api.new.test", "10.2.0.1") == []
     gateway.kill()
     gateway.start()
@@ -222,7 +200,7 @@ def test_a_granted_name_is_open_for_its_endpoint_and_port_until_it_is_revoked(ga
         command(gateway, "grants", "revoke", "1")
         with pytest.raises(ConnectionResetError):
             flows(client, server, 100_000)
-    assert not reaches(gateway.client, WWW)
+    assert not connects(gateway.client, WWW)
     assert ask(gateway.client, "api.new.test") == []
 
 
@@ -232,9 +210,9 @@ def test_the_kernel_ends_the_grant_of_a_daemon_that_was_killed(gateway):
     command(gateway, "allow", "api.new.test", "--for", "10s")
     assert ask(gateway.client, "api.new.test") == ["edge.new.test.", WWW]
     gateway.kill()
-    assert reaches(gateway.client, WWW)
-    wait_for(lambda: not reaches(gateway.client, WWW), "the end of the grant")
-    assert reaches(gateway.client, OTHER)
+    assert connects(gateway.client, WWW)
+    wait_for(lambda: not connects(gateway.client, WWW), "the end of the grant")
+    assert connects(gateway.client, OTHER)
 
 
 def test_two_instances_change_places_and_no_forbidden_connection_passes(gateway):
@@ -242,14 +220,14 @@ def test_two_instances_change_places_and_no_forbidden_connection_passes(gateway)
     former = gateway.proxy
     gateway.successor()
     while former.poll() is None:
-        assert reaches(gateway.client, WWW)
-        assert not reaches(gateway.client, OTHER)
+        assert connects(gateway.client, WWW)
+        assert not connects(gateway.client, OTHER)
         assert ask(gateway.client, "www.open.test") == [WWW]
     gateway.await_log("took over")
-    assert not reaches(gateway.client, OTHER)
+    assert not connects(gateway.client, OTHER)
     assert command(gateway, "status").stdout.split("\n")[0].split()[1] == "ENFORCING:"
     assert ask(gateway.client, "www.open.test", kind="AAAA") == [WWW6]
-    assert reaches(gateway.client, WWW6)
+    assert connects(gateway.client, WWW6)
 
 
 TELEVISION = """
@@ -275,11 +253,11 @@ def test_a_television_is_held_to_its_names_whatever_address_it_takes_and_the_oth
     gateway.client.run("ip", "address", "del", "10.1.0.5/24", "dev", "router")
     gateway.client.address("router", "10.1.0.99/24")
     gateway.client.route("default", "10.1.0.1")
-    assert reaches(gateway.client, WWW)
-    assert not reaches(gateway.client, OTHER)
-    assert not reaches(gateway.client, OTHER6)
+    assert connects(gateway.client, WWW)
+    assert not connects(gateway.client, OTHER)
+    assert not connects(gateway.client, OTHER6)
     assert gateway.client.run("dig", "@10.1.0.1", "closed.test").stdout.count("NXDOMAIN") == 1
-    assert reaches(gateway.other, OTHER)
+    assert connects(gateway.other, OTHER)
 
 
 def test_the_doctor_finds_no_fault_in_it(gateway):
@@ -299,16 +277,16 @@ def test_a_misspelt_interface_is_no_firewall_and_status_says_so(gateway):
 
 
 def test_settings_with_another_table_or_without_a_firewall_remove_the_former_one(gateway):
-    assert not reaches(gateway.client, OTHER)
+    assert not connects(gateway.client, OTHER)
     gateway.stop()
     gateway.write(firewall={"inside": ["client", "other"]}, sets={"table": "inet names"})
     gateway.start()
     assert gateway.router.run("nft", "list", "tables", "inet").stdout == "table inet names\n"
-    assert not reaches(gateway.client, OTHER)
+    assert not connects(gateway.client, OTHER)
     gateway.stop()
     gateway.write()
     gateway.start()
-    assert reaches(gateway.client, OTHER)
+    assert connects(gateway.client, OTHER)
     assert ask(gateway.client, "www.open.test") == [WWW]
     assert command(gateway, "status").stdout.split("\n")[0].split()[1:3] == ["SETS", "ONLY:"]
     told = command(gateway, "why", "www.open.test", check=False)

@@ -4,10 +4,10 @@ from itertools import product
 from random import Random
 
 import pytest
-from e2e.test_firewall import ask, reaches
 from helpers import needs
 from helpers.patience import wait_for
-from helpers.router.home import document
+from helpers.router.gateway import ask
+from helpers.router.home import connects, document
 from helpers.router.own_rulesets import (
     BASICS,
     BOTH,
@@ -288,7 +288,7 @@ def test_a_followed_name_works_for_a_client_that_asks_another_server(site):
     (site.policies / "policy.yaml").write_text(document("EgressPolicy", "p", **spec))
     site.admin("POST", "/v1/reload")
     (address,) = ask(site.client, "home.example.com", "192.0.2.53")
-    wait_for(lambda: reaches(site.client, address))
+    wait_for(lambda: connects(site.client, address))
     assert why_exits_with(site, name="home.example.com") == 0
     assert why_exits_with(site, name="plain.example.com") == 1
 

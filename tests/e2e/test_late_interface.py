@@ -3,8 +3,9 @@
 import socket
 
 import pytest
-from e2e.test_firewall import OTHER, WWW, ZONES, command, reaches
 from helpers.patience import PATIENCE, wait_for
+from helpers.router.gateway import OTHER, WWW, ZONES, command
+from helpers.router.home import connects
 from helpers.router.sites import site
 
 pytestmark = pytest.mark.kernel
@@ -50,8 +51,8 @@ def assert_only_the_lan_is_served(gateway):
     wait_until_served(gateway, [LAN])
     assert answers(gateway.client, "10.1.0.1")
     assert answers(gateway.client, "198.51.100.53"), "not redirected to the first address, which is missing"
-    assert reaches(gateway.client, WWW)
-    assert not reaches(gateway.client, OTHER)
+    assert connects(gateway.client, WWW)
+    assert not connects(gateway.client, OTHER)
     status = command(gateway, "status", check=False)
     assert status.returncode == 1
     assert all(address in status.stdout for address in VPN)
@@ -62,8 +63,8 @@ def assert_all_are_served(gateway):
     for server in SERVERS:
         assert answers(gateway.peer, server), server
         assert answers(gateway.peer, server, "+tcp"), server
-    assert reaches(gateway.peer, WWW)
-    assert not reaches(gateway.peer, OTHER)
+    assert connects(gateway.peer, WWW)
+    assert not connects(gateway.peer, OTHER)
     wait_for(lambda: command(gateway, "status", check=False).returncode == 0, "a sound status")
 
 

@@ -5,9 +5,9 @@ import socket
 
 import dns.message
 import pytest
-from e2e.test_firewall import WWW, ZONES, command
 from helpers.commands.program import Program
 from helpers.patience import PATIENCE, wait_for
+from helpers.router.gateway import WWW, ZONES, command
 from helpers.router.sites import ask_admin, site
 
 pytestmark = pytest.mark.kernel

@@ -6,11 +6,10 @@ In all layouts, the machine `world` is the network's usual router, and has the s
 import socket
 
 import pytest
-from e2e.test_findings import said
-from e2e.test_firewall import OTHER, WWW, ZONES, ask, reaches
 from helpers.router import sites
 from helpers.router.firewall_world import control_group
-from helpers.router.home import document
+from helpers.router.gateway import OTHER, WWW, ZONES, ask, said
+from helpers.router.home import connects, document
 
 pytestmark = pytest.mark.kernel
 
@@ -68,7 +67,7 @@ def start(site, address, firewall, group=None):
     site.start(group)
     assert ask(site.client, "www.open.test", PROXY) == [WWW]
     assert ask(site.client, "cdn.new.test", PROXY) == []
-    assert reaches(site.client, WWW)
+    assert connects(site.client, WWW)
 
 
 def why(site, target):
@@ -78,7 +77,7 @@ def why(site, target):
 @pytest.mark.parametrize("layout", [beside_the_router, for_everybody, in_a_pod])
 def test_only_names_are_blocked_despite_the_firewall(site, layout):
     start(site, layout(site), INSIDE)
-    assert reaches(site.client, OTHER)
+    assert connects(site.client, OTHER)
     code, text = said(site, "status")
     assert (code, text.startswith("state NOT ENFORCING"), "only names are blocked" in text) == (1, True, True)
     for target in f"{OTHER}:443", "www.open.test":
@@ -92,18 +91,18 @@ def test_only_names_are_blocked_despite_the_firewall(site, layout):
 def test_a_server_on_this_host_is_still_behind_the_firewall(site):
     start(site, beside_the_router(site), INSIDE)
     with site.router.call(lambda: socket.create_server((PROXY, 443))):
-        assert not reaches(site.client, PROXY)
+        assert not connects(site.client, PROXY)
         code, text = why(site, f"{PROXY}:443")
         assert (code, "is closed to default/client:" in text) == (1, True), text
         site.dnsproxy("allow", f"{PROXY}:443/TCP", "-e", "client", "--save", "--config", site.config)
-        assert reaches(site.client, PROXY)
+        assert connects(site.client, PROXY)
         assert why(site, f"{PROXY}:443")[0] == 0
 
 
 @pytest.mark.parametrize(("layout", "firewall"), [(beside_the_router, {}), (in_a_pod, {"host": True})])
 def test_a_firewall_that_would_not_help_is_not_advised(group, site, layout, firewall):
     start(site, layout(site), firewall, group)
-    assert reaches(site.client, OTHER)
+    assert connects(site.client, OTHER)
     for command in "status", "doctor":
         _, text = said(site, command)
         assert "only names are blocked" in text
@@ -120,14 +119,14 @@ def test_a_router_with_one_interface_speaks_of_the_traffic_through_it(site):
     assert "set `firewall.inside`" in said(site, "doctor")[1]
     site.stop()
     start(site, NEIGHBOUR, INSIDE)
-    assert not reaches(site.client, OTHER)
+    assert not connects(site.client, OTHER)
     code, text = said(site, "status")
     assert (code, text.startswith("state ENFORCING: routed through this host")) == (0, True), text
     code, text = why(site, OTHER)
     assert (code, "is closed to default/client (if routed through this host)" in text) == (1, True), text
 
     site.router.sysctl("net.ipv4.ip_forward", 0)
-    assert not reaches(site.client, WWW)
+    assert not connects(site.client, WWW)
     assert "forwarding is off on this host: sysctl -w net.ipv4.ip_forward=1" in why(site, "www.open.test")[1]
 
 
@@ -144,7 +143,7 @@ def test_a_router_whose_clients_come_through_its_own_gateway_keeps_its_state(sit
     nat = "chain out { type nat hook postrouting priority srcnat; masquerade; }"
     site.router.run("nft", f"table ip nat {{ {nat}; }}")
     start(site, DISTANT, INSIDE)
-    assert not reaches(site.client, OTHER)
+    assert not connects(site.client, OTHER)
     assert (said(site, "status")[0], why(site, OTHER)[0]) == (0, 1)
 
 
@@ -157,8 +156,8 @@ def test_a_bridge_between_client_and_router_keeps_its_state(site):
     start(site, NEIGHBOUR, {"inside": ["lan"]})
     code, text = said(site, "status")
     assert (code, text.startswith("state ENFORCING: routed through")) == (0, True), text
-    assert reaches(site.client, OTHER), "what is only bridged passes"
+    assert connects(site.client, OTHER), "what is only bridged passes"
     site.router.forward()
     site.client.batch([f"route replace default via {PROXY}"])
-    assert not reaches(site.client, OTHER)
+    assert not connects(site.client, OTHER)
     assert (said(site, "status")[0], why(site, OTHER)[0]) == (0, 1)

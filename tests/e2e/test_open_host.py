@@ -3,11 +3,10 @@
 import json
 
 import pytest
-from e2e.test_firewall import reaches
-from e2e.test_user_rule_reports import AUDIT, BARE, ENFORCED, RULES, SERVER, SETS, load, start
 from helpers.patience import wait_for
 from helpers.router import sites
-from helpers.router.home import document
+from helpers.router.home import connects, document
+from helpers.router.host_with_sets import AUDIT, BARE, ENFORCED, RULES, SERVER, SETS, load, start
 
 pytestmark = pytest.mark.kernel
 
@@ -34,12 +33,12 @@ def test_rules_that_are_open_or_gone(host, inside, expected):
     start(host, ENFORCED, RULES, inside)
     for change in OPENING, f"{REMOVAL}\n{SETS}", REMOVAL:
         load(host, change)
-        assert reaches(host.router, BARE)
+        assert connects(host.router, BARE)
         wait_for(lambda: status(host) == expected, change)
         assert host.admin("GET", "/readyz")["status"] == "ok"
 
     load(host, RULES)
-    assert not reaches(host.router, BARE)
+    assert not connects(host.router, BARE)
     wait_for(lambda: status(host) == ("enforcing" if inside else "sets only", 0), "the restriction")
 
 

@@ -15,6 +15,7 @@ from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 from helpers.router.firewall_world import control_group
 from helpers.router.home import document
+from helpers.router.sites import stop_server
 
 pytestmark = pytest.mark.kernel
 
@@ -271,12 +272,6 @@ def test_the_vpn_recipe_denies_the_names_by_which_devices_switch_to_encrypted_dn
     routed, _ = resolve(site.client, "10.1.0.1", "video")
     assert routed in site.router.run("nft", "list set inet vpn routed4").stdout
     assert command(site, "status").returncode == 0
-
-
-def stop_server(site, server):
-    server.terminate()
-    server.wait(PATIENCE)
-    wait_for(lambda: not site.world.run("ss", "-Hlntu", "sport = :53").stdout)
 
 
 @both_guides

@@ -4,12 +4,12 @@ import http.server
 import threading
 
 import pytest
-from e2e.test_firewall import reaches
-from e2e.test_user_rule_reports import AUDIT, ENFORCED, RULES, SETS, load, run
 from helpers.dyndns.web_server import authority
 from helpers.patience import wait_for
 from helpers.router import sites
 from helpers.router.firewall_world import control_group
+from helpers.router.home import connects
+from helpers.router.host_with_sets import AUDIT, ENFORCED, RULES, SETS, load, run
 
 pytestmark = pytest.mark.kernel
 
@@ -80,7 +80,7 @@ def await_requests(host):
 def assert_only_the_daemon_passes(host):
     await_requests(host)
     assert not host.admin("GET", "/v1/seen?endpoint=host")
-    assert not reaches(host.router, SERVICES)
+    assert not connects(host.router, SERVICES)
     assert not host.router.run("dig", "@127.0.0.1", "+short", "provider.example.com").stdout
     wait_for(lambda: "/notice" in host.paths, "the notice of that refusal")
 

@@ -3,13 +3,11 @@
 from typing import NamedTuple
 
 import pytest
-from helpers.router.restricted_host import ADDRESSES, restricted_host
+from helpers.router.restricted_host import ADDRESSES, ALL, WEB, restricted_host
 
 pytestmark = pytest.mark.kernel
 
 WAYS = "our firewall", "init sets", "own table", "config/host", "pod", "dev container"
-ALL = {"22/tcp", "443/tcp", "443/udp", "8000/tcp", "8000/udp", "8002/tcp", "8003/tcp", "ping"}
-WEB = {"443/tcp", "443/udp"}
 NOTHING = set()
 DENY_TWO = "deny: [198.51.101.0/24, '2001:db8:1::1:0/112']"
 DENY_SSH = "deny: [198.51.101.0/24:22, '[2001:db8:1::1:0/112]:22']"

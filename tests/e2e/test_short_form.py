@@ -3,9 +3,9 @@
 from urllib.parse import urlencode
 
 import pytest
-from e2e.test_firewall import reaches
 from helpers.patience import wait_for
 from helpers.router import sites
+from helpers.router.home import connects
 
 pytestmark = pytest.mark.kernel
 
@@ -34,7 +34,7 @@ def run(site, *words):
 
 def works(site, name):
     answer = site.client.run("dig", "@10.1.0.1", "+short", f"{name}.example.com").stdout.split()
-    return answer == [ADDRESSES[name]] and reaches(site.client, ADDRESSES[name])
+    return answer == [ADDRESSES[name]] and connects(site.client, ADDRESSES[name])
 
 
 def test_the_commands_edit_it_and_a_new_name_cuts_no_connection(site):
@@ -70,7 +70,7 @@ def test_the_commands_edit_it_and_a_new_name_cuts_no_connection(site):
             connection.settimeout(0.3)
             with pytest.raises(TimeoutError):  # A cut connection is reset.
                 connection.recv(1)
-    assert reaches(site.client, ADDRESSES["a"])
+    assert connects(site.client, ADDRESSES["a"])
     assert works(site, "b")
     assert not works(site, "d")
 

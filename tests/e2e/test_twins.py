@@ -4,10 +4,9 @@ import shutil
 
 import pytest
 import yaml
-from e2e.test_same_policy import ALL, WEB
 from helpers.guides.sets_guide import blocks
 from helpers.patience import wait_for
-from helpers.router.restricted_host import ADDRESSES, SETS, restricted_host
+from helpers.router.restricted_host import ADDRESSES, ALL, SETS, WEB, restricted_host
 from helpers.router.shipped_rules import carries_data
 from releases.scenario import RELEASE_0_13, with_code_of
 

@@ -2,26 +2,34 @@
 
 import re
 import socket
-from pathlib import Path
 
 import pytest
-from e2e.test_firewall import reaches
 from helpers.patience import wait_for
 from helpers.router import sites
+from helpers.router.home import connects
+from helpers.router.host_with_sets import (
+    AUDIT,
+    BARE,
+    BARE6,
+    ENFORCED,
+    NAMED,
+    OTHER,
+    RULES,
+    SERVER,
+    SETS,
+    load,
+    run,
+    start,
+)
 
 from dnsproxy.firewall import rule_lines
-from dnsproxy.install import sets_setup, setups, switching
+from dnsproxy.install import setups, switching
 from dnsproxy.nftables import nflog
 from dnsproxy.nftables.ruleset import NftFirewall
 
 pytestmark = pytest.mark.kernel
 
-NAMED, BARE, OTHER, BARE6 = "198.51.100.1", "198.51.100.2", "198.51.100.3", "2001:db8:53::53"
-SERVER, WATCH, ALL_ALLOWED = "192.0.2.53", "dnsproxy-watch", "would be allowed now"
-RULES = setups.fill("dnsproxy-rules.nft", mark=53)
-SETS = (Path(__file__).parents[2] / "config/host/sets.nft").read_text()
-AUDIT = setups.fill("sets-policy.yaml", sets='["4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6"]')
-ENFORCED = AUDIT.replace("  mode: audit\n", "").replace("allow: []", "allow: [www.example.com]")
+WATCH, ALL_ALLOWED = "dnsproxy-watch", "would be allowed now"
 also_beside_router = pytest.mark.parametrize("inside", [[], ["client"]], ids=["alone", "beside init router"])
 
 
@@ -30,22 +38,6 @@ def host():
     with sites.site() as made, made.serve():
         made.nsd({"example.com": f"* A {NAMED}"})
         yield made
-
-
-def start(host, policy, rules=SETS, inside=()):
-    listen, upstream = ["127.0.0.1:53", "[::1]:53", "10.1.0.1:53"], sites.asking_the_proxy(host)
-    host.write(policy, listen=listen, upstream=upstream, firewall={"inside": list(inside)})
-    host.amend(sets={"with_ports": sorted(sets_setup.SETS)})
-    load(host, rules)
-    host.start()
-
-
-def load(host, rules):
-    host.router.run("nft", "-f", "-", stdin=rules)
-
-
-def run(host, *words):
-    return host.dnsproxy(*words, "--config", host.config, check=False).stdout
 
 
 def look_up(host, server="127.0.0.1"):
@@ -97,15 +89,15 @@ def test_learn_warns_of_a_missing_set_and_its_advice_works(host, rules):
 def test_the_rules_from_learn_admit_what_was_reached_without_a_name(host, inside):
     start(host, AUDIT, inside=inside)
     look_up(host)
-    assert reaches(host.router, NAMED)
-    assert reaches(host.router, "127.0.0.1", 53)
-    assert reaches(host.client, "10.1.0.1", 53)  # The host only replies.
+    assert connects(host.router, NAMED)
+    assert connects(host.router, "127.0.0.1", 53)
+    assert connects(host.client, "10.1.0.1", 53)  # The host only replies.
     run(host, "why", f"{OTHER}:443", "-e", "host")
     assert ALL_ALLOWED in run(host, "learn", "host")
 
     ping(host, BARE)
-    assert reaches(host.router, BARE)
-    assert reaches(host.router, BARE6)
+    assert connects(host.router, BARE)
+    assert connects(host.router, BARE6)
     await_record(host, BARE6)
     learned = run(host, "learn", "host", "--apply")
 
@@ -121,38 +113,38 @@ def test_the_rules_from_learn_admit_what_was_reached_without_a_name(host, inside
     assert "443" not in learned.partition("apiVersion")[2]
     wait_for(lambda: not is_watched(host), "the end of the watch")
     load(host, RULES.replace("# ip daddr 192.168.1.0/24 accept", "\n".join(rules)))
-    assert [reaches(host.router, each) for each in (NAMED, BARE, BARE6, OTHER)] == [True, True, True, False]
+    assert [connects(host.router, each) for each in (NAMED, BARE, BARE6, OTHER)] == [True, True, True, False]
     await_record(host, OTHER)
 
 
 def test_the_watch_returns_after_a_flush_and_is_harmless_in_a_saved_ruleset(host):
     start(host, AUDIT)
     ping(host, BARE)
-    assert reaches(host.router, BARE6)
+    assert connects(host.router, BARE6)
     saved = "flush ruleset\n" + host.router.run("nft", "list ruleset").stdout
     assert WATCH in saved
     load(host, saved)
     load(host, f"flush ruleset\n{SETS}")
     wait_for(lambda: is_watched(host), "the table")
-    assert reaches(host.router, OTHER)
+    assert connects(host.router, OTHER)
     await_record(host, OTHER)
 
     assert host.stop() == 0
     assert not is_watched(host)
     start(host, ENFORCED, saved)
-    assert reaches(host.router, NAMED)
+    assert connects(host.router, NAMED)
     wait_for(lambda: not is_watched(host), "the removal of the saved copy")
 
 
 def test_learn_still_lists_a_destination_after_the_rules_have_refused_it(host):
     start(host, AUDIT)
     look_up(host)
-    assert reaches(host.router, BARE)
+    assert connects(host.router, BARE)
     await_record(host, BARE)
     run(host, "learn", "host", "--apply")
     load(host, RULES)
     host.await_refusal_log()
-    assert not reaches(host.router, BARE)
+    assert not connects(host.router, BARE)
     wait_for(lambda: await_record(host, BARE)[0]["verdict"] == "denied", "the refusal")
 
     learned = run(host, "learn", "host")
@@ -165,12 +157,12 @@ def test_learn_still_lists_a_destination_after_the_rules_have_refused_it(host):
 def test_why_explains_a_refusal_by_the_users_rules(host, inside):
     start(host, ENFORCED, RULES.replace("@allowed4 ", "@allowed4 tcp dport 443 "), inside)
     host.await_refusal_log()
-    assert not reaches(host.router, BARE, 7)
+    assert not connects(host.router, BARE, 7)
     await_record(host, BARE)
     assert f"`ip daddr {BARE} tcp dport 7 accept`" in run(host, "why", "host")
 
     look_up(host)
-    assert not reaches(host.router, NAMED, 8443)
+    assert not connects(host.router, NAMED, 8443)
     (row,) = await_record(host, NAMED)
     assert (row["verdict"], row["names"]) == ("denied", ["www.example.com."])
     assert "inet allowlist output refuses it on port 8443" in run(host, "why", "host")
@@ -181,14 +173,14 @@ def test_a_name_from_etc_hosts_is_learned_and_fills_the_sets(host):
     host.router.run("mount", "--bind", str(host.directory / "hosts"), "/etc/hosts")
     start(host, AUDIT)
     look_up(host)
-    assert reaches(host.router, BARE)
+    assert connects(host.router, BARE)
     await_record(host, BARE)
     learned = run(host, "learn", "host", "--apply")
     assert "nas.example.com" in learned
     assert "ip daddr" not in learned
 
     load(host, RULES)
-    wait_for(lambda: reaches(host.router, BARE), "the address in the set")
+    wait_for(lambda: connects(host.router, BARE), "the address in the set")
     said = run(host, "why", "nas.example.com:443", "-e", "host")
     assert "ip daddr" not in said
     assert f"/etc/hosts has {BARE} for nas.example.com" in said
@@ -258,7 +250,7 @@ def test_learn_and_why_print_the_same_rule_for_a_router_advertisement(host):
 def test_an_audit_with_a_set_in_our_table_records_connections_too(host):
     start(host, setups.fill("sets-policy.yaml", sets="web"))
     wait_for(lambda: is_watched(host), "the watch")
-    assert reaches(host.router, BARE)
+    assert connects(host.router, BARE)
     await_record(host, BARE)
     assert f"ip daddr {BARE} tcp dport 443 accept" in run(host, "learn", "host")
 

@@ -4,6 +4,7 @@ import json
 from contextlib import nullcontext
 
 import pytest
+from helpers.policies.list_files import BELOW, DOMAIN, ONLY_NAME, errors, load, matched, warnings
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.explain.check import list_notes
@@ -14,35 +15,6 @@ from dnsproxy.rules.pattern import Pattern, match_pattern
 from dnsproxy.sandbox import policy as sandbox_policy
 from dnsproxy.sandbox.options import Options
 from dnsproxy.wire import names
-
-NAMES = "a.test", "x.a.test", "y.x.a.test"
-ONLY_NAME, BELOW, DOMAIN = list(NAMES[:1]), list(NAMES[1:]), list(NAMES)
-
-
-def load(text, key, *, annotations=(), **entry):
-    spec = {"endpointSelector": {"matchLabels": {"reserved:host": ""}}}
-    if key == "sets":
-        key, spec = "allow", spec | {"mode": "sets", "set": "4#inet#fw4#routed4"}
-    spec[key] = [{"file": "list"} | entry]
-    metadata = {"name": "p", "annotations": dict(annotations)}
-    document = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": metadata, "spec": spec}
-    return loading.load([("p.yaml", json.dumps(document))], read_list=lambda *_: text)
-
-
-def matched(text, key, **entry):
-    table, policy = load(text, key, **entry)
-    verdicts = {name: policy.view(table.host).verdict(names.from_text(name)) for name in NAMES}
-    return [name for name, verdict in verdicts.items() if verdict.rule is not None]
-
-
-def warnings(text, key, **entry):
-    return [str(note) for note in load(text, key, **entry)[1].notes]
-
-
-def errors(text, key="allow", **entry):
-    with pytest.raises(DocumentError) as raised:
-        load(text, key, **entry)
-    return [str(problem) for problem in raised.value.problems]
 
 
 def in_exec(tmp_path, text):

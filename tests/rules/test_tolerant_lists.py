@@ -5,16 +5,12 @@ from unittest.mock import Mock
 
 import publicsuffixlist
 import pytest
-from rules.test_list_formats import BELOW, DOMAIN, ONLY_NAME, errors, load, matched, warnings
+from helpers.policies.list_files import BELOW, DOMAIN, ONLY_NAME, errors, filler, load, matched, warnings
 
 from dnsproxy.explain.check import list_notes
 from dnsproxy.explain.entries import overrides
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.wire import names
-
-
-def filler(count):
-    return "".join(f"n{number}.example\n" for number in range(count))
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,7 @@
 """A new version of a list that is damaged, or much shorter."""
 
 import pytest
-from rules.test_tolerant_lists import filler
-from sources.test_list_files import policy, verdict
+from helpers.policies.list_files import filler, policy, verdict
 
 from dnsproxy import config
 from dnsproxy.errors import DocumentError

@@ -22,6 +22,8 @@ MIRROR = "http://127.0.0.1:8000"
 
 DOCKERFILE = (TREE / "Dockerfile").read_text()
 BASE, PYTHON, RELEASE = re.search(r"^FROM (python:([\d.]+)-slim-(\w+))", DOCKERFILE, re.MULTILINE).groups()
+# This is the command with which the manual starts the image.
+RUN = re.search(r"^docker run (.*\\\n)*.*", (TREE / "docs" / "install.md").read_text(), re.MULTILINE)[0]
 
 
 def busybox_image(name=BUSYBOX, *programs):

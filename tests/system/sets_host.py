@@ -25,6 +25,7 @@ DHCP_CLIENTS = {
     "dhclient": "dhclient -d wan",
     "dhcpcd": "dhcpcd --nobackground --ipv4only --noarp wan",
 }
+CLONE = "/opt/clone"  # a copy of the repository, for the steps that run the daemon in the foreground
 
 
 class Host(Machine):
@@ -149,3 +150,14 @@ def connect_to(target):
 
 def commands_after(heading, output):
     return re.search(f"{heading}.*:\n((  .*\n)+)", output)[1]
+
+
+def follow(host, commands, **options):
+    return host.sh(f"cd {CLONE}\n{commands}", **options)
+
+
+def start_daemon(host, commands):
+    *preparation, daemon = commands.splitlines()
+    follow(host, "\n".join(preparation))
+    host.start("daemon", "sh", "-c", f"cd {CLONE}; SSL_CERT_FILE=/run/ca.pem exec {daemon}")
+    wait_for(lambda: "] ready" in host.log("daemon"), "the daemon")

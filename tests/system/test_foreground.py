@@ -17,10 +17,21 @@ from helpers.guides.guide_end import assert_ends_well
 from helpers.guides.sets_guide import NETWORK, block, blocks
 from system.box import require, wait_for
 from system.docker import Docker
-from system.image import TREE, project_image
-from system.sets_host import DYNDNS, GATEWAY, LATER, USUAL, VIDEO, WAN, Host, connect_to
+from system.image import RUN, TREE, project_image
+from system.sets_host import (
+    CLONE,
+    DYNDNS,
+    GATEWAY,
+    LATER,
+    USUAL,
+    VIDEO,
+    WAN,
+    Host,
+    connect_to,
+    follow,
+    start_daemon,
+)
 from system.systemd import ROOT
-from system.test_image import RUN
 
 from dnsproxy.state.journal import Batch
 from dnsproxy.state.store import Store
@@ -35,7 +46,6 @@ PRIVATE = {"mock.wikipedia.org": "192.0.2.7", "other.wikipedia.org": "192.0.2.8"
 # The sites that a busy host has visited in a week, and those that it has yet to visit.
 VISITED = {f"old{number}.wikipedia.org": str(ip_address("20.0.0.1") + number) for number in range(8000)}
 UNVISITED = {f"new{number}.wikipedia.org": str(ip_address("21.0.0.1") + number) for number in range(200)}
-CLONE = "/opt/clone"
 STATE = f"nft list ruleset; cat /etc/resolv.conf; find /etc /run /var {CLONE} ! -name 'box-*' | sort"
 LOSS = """
 table ip loss {
@@ -84,17 +94,6 @@ def reaches(host, *targets):
     return [host.succeeds(*connect_to(target)) for target in targets]
 
 
-def follow(host, commands, **options):
-    return host.sh(f"cd {CLONE}\n{commands}", **options)
-
-
-def start_daemon(host, commands=START):
-    *preparation, daemon = commands.splitlines()
-    follow(host, "\n".join(preparation))
-    host.start("daemon", "sh", "-c", f"cd {CLONE}; SSL_CERT_FILE=/run/ca.pem exec {daemon}")
-    wait_for(lambda: "] ready" in host.log("daemon"), "the daemon")
-
-
 def dnsproxy(host, *words):
     (export,) = re.findall("export .*", REFUSE)
     return follow(host, f"{export}; dnsproxy {' '.join(words)}", check=False)
@@ -104,7 +103,7 @@ def test_the_section_from_the_sets_to_the_way_back(host):
     host.write("/etc/dyndns-password", "secret\n")
     host.sh("chmod 600 /etc/dyndns-password")
     before = host.sh(STATE)
-    start_daemon(host)
+    start_daemon(host, START)
 
     assert f"elements = {{ {SITES[LISTED]} " in follow(host, POINT)
     follow(host, POINT)  # A reader who repeats the step must not lose the copy.
@@ -122,7 +121,7 @@ def test_the_section_from_the_sets_to_the_way_back(host):
     assert_ends_well("sets.md", lambda *words: dnsproxy(host, *words), host.log("daemon"), mentioned)
 
     host.stop("daemon", "INT")
-    start_daemon(host)  # resolv.conf now leads to the proxy itself.
+    start_daemon(host, START)  # resolv.conf now leads to the proxy itself.
     assert reaches(host, MATCHED, SITES[OTHER]) == [True, False]
 
     host.stop("daemon", "INT")
@@ -182,7 +181,7 @@ def test_a_network_shares_the_sets_and_one_of_its_machines_gets_more_names(host)
 
 
 def test_the_advice_can_be_pasted(host):
-    start_daemon(host)
+    start_daemon(host, START)
     lookups = f"dig @127.0.0.1 {' '.join(PRIVATE)} >/dev/null; nft list set inet allowlist allowed4"
     assert "elements" not in host.sh(lookups)
 
@@ -206,14 +205,14 @@ def test_the_advice_can_be_pasted(host):
 
 def test_a_container_without_ipv6_gets_no_error(host):
     host.sh("echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6")
-    start_daemon(host)
+    start_daemon(host, START)
     assert "ERROR" not in follow(host, POINT + REFUSE + "dnsproxy doctor")
 
 
 @pytest.mark.parametrize("mode", ["enforce", "audit"])
 def test_doctor_without_root_does_not_take_the_redirect_for_the_upstream_server(host, mode):
     follow(host, f"echo 'mode: {mode}' >>config/host/policies.d/names.yaml; rm config/host/*/dyndns.yaml")
-    start_daemon(host)
+    start_daemon(host, START)
     follow(host, "nft -f config/host/rules.nft")
     doctor = ".venv/bin/dnsproxy doctor --config config/host/dnsproxy.yaml"
 

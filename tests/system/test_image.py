@@ -9,9 +9,8 @@ from releases.scenario import unpack
 from system import internet
 from system.box import Box, wait_for
 from system.docker import Docker
-from system.image import BUSYBOX, IMAGE, TREE, busybox_image, project_image
+from system.image import BUSYBOX, IMAGE, RUN, TREE, busybox_image, project_image
 
-RUN = re.search(r"^docker run (.*\\\n)*.*", (TREE / "docs" / "install.md").read_text(), re.MULTILINE)[0]
 SETTINGS = f"""
 listen: ["172.17.0.1:53"]
 policy: {{private: [{internet.SERVERS}]}}

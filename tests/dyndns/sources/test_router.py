@@ -6,6 +6,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
+from helpers.dyndns.upnp import IP1, address, soap
 from helpers.dyndns.web_server import HANG_UP, SILENCE, reply, serving
 
 from dnsproxy.dyndns.agreement import Prefix
@@ -16,16 +17,6 @@ from dnsproxy.wire.addresses import from_text
 pytestmark = pytest.mark.network
 
 PATIENT = Limits(5.0, 5.0)
-IP1, PPP1 = (f"urn:schemas-upnp-org:service:{name}" for name in ("WANIPConnection:1", "WANPPPConnection:1"))
-
-
-def soap(action, **values):
-    inside = "".join(f"<{name}>{value}</{name}>" for name, value in values.items())
-    return reply(
-        200,
-        '<?xml version="1.0"?><s:Envelope xmlns:s="http://schemas.xmlsoap.org/soap/envelope/"><s:Body>'
-        f'<u:{action}Response xmlns:u="{IP1}">{inside}</u:{action}Response></s:Body></s:Envelope>',
-    )
 
 
 def fault(text):
@@ -35,10 +26,6 @@ def fault(text):
         '<UPnPError xmlns="urn:schemas-upnp-org:control-1-0"><errorCode>401</errorCode>'
         f"<errorDescription>{text}</errorDescription></UPnPError></detail></s:Fault></s:Body></s:Envelope>",
     )
-
-
-def address(text):
-    return soap("GetExternalIPAddress", NewExternalIPAddress=text)
 
 
 def prefix(text, bits):

@@ -9,8 +9,8 @@ import atheris
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 with atheris.instrument_imports(include=["dnsproxy.firewall.name_checks", "dnsproxy.wire", "h11"]):
-    import test_readers as readers
-    import test_table as packets
+    from helpers.engine import checked_connections as packets
+    from helpers.engine import checked_streams as readers
 
     from dnsproxy.firewall.name_checks.http import HttpReader
     from dnsproxy.firewall.name_checks.table import IDLE_SECONDS, Packet

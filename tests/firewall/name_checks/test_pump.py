@@ -5,7 +5,7 @@ import time
 from collections import deque
 
 import pytest
-from firewall.name_checks.test_table import GOOD, START, Connection, packet, table
+from helpers.engine.checked_connections import GOOD, START, Connection, packet, table
 
 from dnsproxy.daemon.firewall.check_queue import FLOOD, TOLERATED_LOSSES, Pump
 from dnsproxy.firewall.name_checks.segment import ACK

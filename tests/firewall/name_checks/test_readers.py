@@ -1,39 +1,20 @@
 """The readers of TLS and HTTP, with streams that are cut anywhere."""
 
-from contextlib import suppress
-from itertools import pairwise
-
 import h11
 import pytest
+from helpers.engine.checked_streams import CHANGE_CIPHER, EARLY_DATA, GET, ONE, TWO, UPGRADE, served, shown
 from helpers.engine.tls_hello import RETRY, hello, server_hello
 from helpers.router.two_sites import in_records
 from hypothesis import given
 from hypothesis import strategies as st
 
 from dnsproxy.firewall.name_checks.http import LARGEST_HEAD, HttpReader
-from dnsproxy.firewall.name_checks.reader import Release, UnreadableError
+from dnsproxy.firewall.name_checks.reader import Release
 from dnsproxy.firewall.name_checks.tls import TlsReader
-from dnsproxy.wire import names
 
-ONE, TWO = hello("one.test"), hello("two.test")
-CHANGE_CIPHER, EARLY_DATA = b"\x14\3\3\0\1\1", b"\x17\3\3\0\3\x16\3\3"
 CUTS = st.lists(st.integers(0, 1200), max_size=12)
-GET = b"GET / HTTP/1.1\r\nHost: one.test\r\n"
 CHUNKED = GET + b"Transfer-Encoding: chunked\r\n\r\n"
-UPGRADE = GET + b"Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
 SWITCHING = b"HTTP/1.1 101 Switching Protocols\r\n\r\n"
-
-
-def shown(reader, stream, cuts=()):
-    """Return the names in a stream as text, and None behind them if it is unreadable."""
-    found = []
-    try:
-        for start, end in pairwise([0, *sorted(cuts), None]):
-            for name in reader.feed(stream[start:end]):
-                found.append(names.to_text(name).removesuffix("."))  # noqa: PERF401 - an error may follow
-    except UnreadableError:
-        found.append(None)
-    return found
 
 
 @pytest.mark.parametrize(
@@ -163,23 +144,6 @@ def requests(draw):
 @given(requests(), CUTS)
 def test_the_host_of_each_request_is_found_and_none_in_a_body(sent, cuts):
     assert shown(HttpReader(), sent[1], cuts) == sent[0]
-
-
-def served(stream):
-    """Return the hosts that a server with h11 finds, which also reads the bodies."""
-    hosts = []
-    with suppress(h11.RemoteProtocolError):
-        while stream:
-            server = h11.Connection(h11.SERVER)
-            server.receive_data(stream)
-            while not isinstance(event := server.next_event(), h11.EndOfMessage):
-                if event is h11.NEED_DATA:
-                    return hosts
-                if isinstance(event, h11.Request):
-                    host = dict(event.headers).get(b"host", b"").decode("latin-1")
-                    hosts.append(host.lower().partition(":")[0].removesuffix("."))
-            stream = server.trailing_data[0]
-    return hosts
 
 
 @given(damaged(requests().map(lambda sent: sent[1])), CUTS)

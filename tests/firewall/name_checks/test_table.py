@@ -1,10 +1,8 @@
 """From packets to verdicts: segments in any order, and the limits of each endpoint."""
 
-import struct
-from collections import Counter
-
 import pytest
-from helpers.engine.tls_hello import RETRY, hello, server_hello
+from helpers.engine.checked_connections import GET, GOOD, PUT, SERVER, Connection, Rules, packet, table
+from helpers.engine.tls_hello import RETRY, server_hello
 from helpers.router.two_sites import hello as padded_hello
 from helpers.router.two_sites import in_records
 from hypothesis import given
@@ -21,64 +19,10 @@ from dnsproxy.firewall.name_checks.table import (
     FORGOTTEN,
     IDLE_SECONDS,
     UNKNOWN,
-    Limits,
     Packet,
-    Table,
 )
-from dnsproxy.rules.checks import Outcome
-from dnsproxy.rules.fields import Check
 
-SERVER = bytes([198, 51, 100, 1])
-GOOD = hello("good")
 BAD = GOOD.replace(b"good", b"evil")
-GET = b"GET / HTTP/1.1\r\nHost: good\r\n\r\n"
-START = 2**32 - 100  # the sequence numbers wrap around within the first message
-
-
-class Rules:
-    """Each client is an endpoint, and may show the name `good`."""
-
-    checks = (Check.TLS, Check.HTTP)
-
-    def __init__(self):
-        self.reasons = []
-
-    def interrupted(self, owner, connection, reason):
-        self.reasons.append(reason)
-
-    def judge_for(self, owner, connection, *, is_translated):
-        return self
-
-    def judge(self, check, name, problem=""):
-        return Outcome.ALLOWED if name == b"\4good\0" else Outcome.REFUSED
-
-    def passed(self):
-        pass
-
-
-def table(rules=None, **limits):
-    return Table(rules or Rules(), Counter(), Counter(), Limits(**limits))
-
-
-def packet(source, target, number, acknowledged, flags, data=b""):
-    tcp = struct.pack("!HHIIBB6x", source[1], target[1], number % 2**32, acknowledged % 2**32, 80, flags)
-    return struct.pack("!BxH5xB2x", 0x45, 40 + len(data), 6) + source[0] + target[0] + tcp + data
-
-
-class Connection:
-    def __init__(self, known, client=1, port=1000, *, now=0.0, audited=False):
-        self.known, self.now, self.audited = known, now, audited
-        self.owner = str(client)
-        self.ends = (bytes([10, 0, 0, client]), port), (SERVER, 443)
-        self.opened = self.answer(b"", 0, offset=-1, flags=SYN | ACK)
-
-    def send(self, data, offset=0, flags=ACK, received=0):
-        octets = packet(*self.ends, START + offset, 1 + received, flags, data)
-        return self.known.judge(Packet(octets, True, self.audited, self.owner), self.now).action
-
-    def answer(self, data, acknowledged, offset=0, flags=ACK):
-        octets = packet(*reversed(self.ends), 1 + offset, START + acknowledged, flags, data)
-        return self.known.judge(Packet(octets, False, self.audited, self.owner), self.now).action
 
 
 def test_tls_passes_only_when_the_server_has_acknowledged_the_last_hello():
@@ -123,9 +67,6 @@ def test_a_late_syn_ack_does_not_let_a_forgotten_connection_begin_again(how):
     assert connection.send(GOOD) is Action.REFUSE
 
 
-PUT = (
-    b"PUT / HTTP/1.1\r\nHost: good\r\nTransfer-Encoding: chunked\r\n\r\n40\r\n" + bytes(64) + b"\r\n0\r\n\r\n"
-)
 STREAMS = st.sampled_from([GOOD + GOOD, GET + PUT + GET])
 SEGMENTS = st.tuples(st.integers(-200, 30), st.integers(1, 400), st.booleans(), st.booleans())
 

@@ -24,6 +24,9 @@ TCP_PORTS, UDP_PORTS = (22, 443, 8000, 8002, 8003), (443, 8000)
 # `two` is inside of the networks 198.51.101.0/24 and 2001:db8:1::1:0/112, and `one` is not.
 ADDRESSES = {"one": ("198.51.100.1", "2001:db8:1::1"), "two": ("198.51.101.2", "2001:db8:1::1:2")}
 ZONE = "\n".join(f"{name} A {four}\n{name} AAAA {six}" for name, (four, six) in ADDRESSES.items())
+# Results of `open_services`: all that the world offers, and port 443 alone.
+ALL = {"22/tcp", "443/tcp", "443/udp", "8000/tcp", "8000/udp", "8002/tcp", "8003/tcp", "ping"}
+WEB = {"443/tcp", "443/udp"}
 
 
 def _init(site, *options):

@@ -376,3 +376,9 @@ def unprivileged(*command):
 def environment():
     """The environment of a command line run outside of any namespace."""
     return os.environ | {"PYTHONPATH": str(Path.cwd())}
+
+
+def stop_server(site, server):
+    server.terminate()
+    server.wait(PATIENCE)
+    wait_for(lambda: not site.world.run("ss", "-Hlntu", "sport = :53").stdout)

@@ -13,7 +13,7 @@ from system.matrix.cases import ZONE, ipv4
 from system.matrix.clients import CLIENTS
 from system.matrix.network import PROXY, SERVER, network_in, query
 from system.matrix.trial import Trial, start_proxy, start_servers
-from system.test_foreground import CLONE, start_daemon
+from system.sets_host import CLONE, start_daemon
 
 
 @pytest.fixture
