@@ -1,4 +1,12 @@
-"""The lines that a table of the user's needs. install/files/dnsproxy-rules.nft has the same ones."""
+"""The lines that a table of the user's needs. install/files/dnsproxy-rules.nft has the same ones.
+
+The daemon only fills the user's sets, so their rules have to do the rest. A connection that a set admits gets
+a conntrack label. Unlike other established connections, a labelled one passes through the rules with each
+packet. So it ends when its address leaves the sets, and no connection that another rule has admitted is cut.
+
+For example, a download and an outgoing SSH session are open, and only the download was admitted by a set.
+When its name is denied, its next packet matches no set, and is dropped. The session goes on.
+"""
 
 from __future__ import annotations
 

@@ -6,9 +6,9 @@
 - Endpoints: `endpoints.py`, `containers.py` and `units.py`; `successions.py` follows clients through an edit.
 - Compiling: `statements.py` gives all policies one shape, with `grants.py`, `peers.py` and `ports.py`.
   `readers.py` makes statements: `native_reader.py` from our policies, and `cilium_reader.py` from Cilium's.
+  `selection.py` joins those of an endpoint, and `compiled.py` makes the clauses for the firewall.
 - The `clients` of the short form: `arrangement.py` has the rule, and builds on `surroundings.py`,
   `whereabouts.py` and `clients.py`.
-  `selection.py` joins those of an endpoint, and `compiled.py` makes the clauses for the firewall.
 - Matching names: `pattern.py`, `matcher.py` and `name_index.py`.
 - Verdicts: `policy.py`, narrowed by `denials.py`, `private_addresses.py`, `checks.py` and `query_limits.py`.
   `destinations.py` and `resolvers.py` decide about other DNS servers. `snapshot.py` has the rules in force.

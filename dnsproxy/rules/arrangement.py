@@ -3,6 +3,20 @@
 The rule is that a machine gets every file that lists it, by an address, a network around it or its MAC
 address, and every policy that selects its Endpoint.
 
+A *client* is an address, a network or a MAC address. A *short file* is a policy that lists its own clients,
+as `clients: [10.1.0.5]` does. An *Endpoint* is a document that gives some clients a name and labels, by which
+policies in long form select them. An *endpoint* is what the proxy and the firewall work with: clients that
+share their policies, chains and sets. Each query and each packet belongs to at most one endpoint.
+
+So listing a machine in a further file never takes a file away from it. Three steps see to that, without I/O:
+
+    surroundings.py   finds the files and the Endpoints that are *around* each client
+    this file         makes an endpoint of the clients that belong together and have equal surroundings
+    selection.py      gives that endpoint the policies of all its surroundings (`StatementFinder`)
+
+The rule has one exception. A machine can choose its IP address. So if a policy restricts it by its MAC
+address, a file that lists only a part of its link adds restrictions, but allows it nothing.
+
 The *holder* of a client is its Endpoint document, or else the shortest file that lists it. The clients of a
 holder share an endpoint with its name, so that a lookup over IPv4 also opens an address for IPv6. But all
 clients of an endpoint have the same policies. So a holder falls into *parts* where different files or
@@ -11,6 +25,10 @@ Endpoints are around its clients (surroundings.py):
     inventory.yaml lists 10.1.0.5 and 10.2.0.5     inventory          10.1.0.5       gets inventory.yaml
     vlan2.yaml lists 10.2.0.0/24                   inventory-vlan2    10.2.0.5       gets both files
                                                    vlan2              10.2.0.0/24    gets vlan2.yaml
+
+An address or a network in a file never means this host, which is listed as `host`. A pod or a container keeps
+its own endpoint, and gets the files that list its addresses. Afterwards, sources/other_version.py extends an
+endpoint that has only IP addresses to the other IP version of its machines.
 
 No result depends on the order of the files or of their lists. docs/design/clients.md has the reasons.
 """

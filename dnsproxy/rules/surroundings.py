@@ -4,6 +4,13 @@ A file is around the clients that it lists, and around all that lies inside its 
 around the clients of files for which it has the longest prefix. A client of an Endpoint document has no other
 Endpoint around it.
 
+For example, lan.yaml lists 10.1.0.0/24, and tv.yaml lists 10.1.0.5. The Endpoint `home` has 10.1.0.0/16. All
+three are around 10.1.0.5, so it gets both files, and the policies that select `home`. If an Endpoint `tv` has
+10.1.0.5 itself, both files still apply, but `tv` takes the place of `home`. arrangement.py defines the words.
+
+The files around a client are recorded as values of the label `reserved:client`: `file:lan` and `10.1.0.0/24`
+for the first one above. Learned and saved policies select by these values too.
+
 A MAC address lies in the networks of the link on which it was last seen, and its machine cannot get out of
 those by taking another address. So they are *certain*. What is around the addresses that the machine has
 now is only *chosen*:

@@ -1,4 +1,11 @@
-"""What no file says about a machine: the link that its MAC address is on, and the addresses that it uses."""
+"""What no file says about a machine: the link that its MAC address is on, and the addresses that it uses.
+
+A file that lists a network applies to the machines in it, also to those that other files know only by their
+MAC addresses. For example, tv.yaml lists 02:00:00:00:01:05, and lan.yaml lists 10.1.0.0/24. Only the
+`Sighting` of that MAC address on a `Link` with this prefix tells that the television gets lan.yaml too.
+
+sources/sightings.py reads these values from the kernel, and surroundings.py draws the conclusions.
+"""
 
 from __future__ import annotations
 

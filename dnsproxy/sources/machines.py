@@ -3,6 +3,10 @@
 The rules use that in two places. Before they are compiled, a MAC address that a file or an Endpoint has is
 *located* on a link (sightings.py). Afterwards, an endpoint that has only IP addresses gets the MAC addresses
 that were *found* for them (other_version.py).
+
+For example, lan.yaml lists 10.1.0.0/24, and the neighbour table has 10.1.0.5 at 02:00:00:00:01:05. If tv.yaml
+lists that MAC address, the machine is located on the link of lan.yaml, and gets both files. If tv.yaml lists
+10.1.0.5 instead, the MAC address is found for it, so that the file holds for the machine's IPv6 too.
 """
 
 from __future__ import annotations

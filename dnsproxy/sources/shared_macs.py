@@ -2,6 +2,10 @@
 
 Two addresses behind one MAC address only make it a *suspect*: the kernel also keeps the address that a
 machine had before. So both are asked for. If both answer, the MAC address has *proved* to be shared.
+
+For example, a repeater shows one MAC address for 10.1.0.5 and 10.1.0.6, which belong to different endpoints.
+Both answer, so it is shared. If a laptop has only moved from the first address to the second, just one
+answers.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 The kernel forgets an idle machine, and an interface has no addresses during a boot or a shutdown. Neither
 must change anybody's policies. So a sighting stays until its machine shows up elsewhere, and a link keeps its
 prefixes of an IP version until it gets others.
+
+For example, a tablet was last seen on the link `guests`, and sleeps for a night. It keeps the files of that
+link although the table has forgotten it. It gets those of `lan` when it shows up there.
 """
 
 from __future__ import annotations

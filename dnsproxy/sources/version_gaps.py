@@ -6,6 +6,10 @@ tunnel. Such a client has a *gap* if all of this holds:
 1. This host routes a network of the other IP version to the same place.
 2. The endpoint of that network allows something that is refused to the client.
 3. The client's endpoint has too few addresses of that version there, such as one for two IPv4 addresses.
+
+For example, camera.yaml lists only 10.5.0.7, which is behind a second router. This host also routes
+fd00:5::/64 to that router, and that network is unrestricted. The camera's IPv6 packets come with the router's
+MAC address, so nothing tells them from those of its neighbours, and they pass.
 """
 
 from __future__ import annotations
