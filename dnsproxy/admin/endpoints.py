@@ -10,7 +10,7 @@ from dnsproxy.admin.rules import RuleRow, rules
 from dnsproxy.admin.sets import sets_with_owner
 from dnsproxy.admin.state import SHORT, TEXT_COST, Row, State, Steps, in_steps
 from dnsproxy.admin.uses import UseRow, uses
-from dnsproxy.explain.why.case import caveat_of
+from dnsproxy.explain.why.special_cases import caveat_of
 from dnsproxy.rules.listed import no_rows
 
 if TYPE_CHECKING:

@@ -9,8 +9,9 @@ from helpers.commands.admin_world import CI, HOST, POLICY, WEB, World
 
 from dnsproxy.admin.why import why
 from dnsproxy.cache.zombies import Departed
-from dnsproxy.explain.why import case, probe
+from dnsproxy.explain.why import probe
 from dnsproxy.explain.why.causes import read_target
+from dnsproxy.explain.why.drafting import entry_as_given
 from dnsproxy.explain.why.facts import Reply
 from dnsproxy.linux.hosts_file import HostsTable
 from dnsproxy.rules.endpoints import Endpoint
@@ -119,7 +120,7 @@ async def test_nothing_is_looked_up_for_a_machine_without_a_known_address(lookup
 
 async def test_an_entry_is_proposed_to_an_unrestricted_endpoint_without_a_lookup(lookup):
     async with World().writing() as world:
-        entry = await case.Case(world.state, world.plan.places[HOST], read_target(f"{WWW}:22")).entry()
+        entry = await entry_as_given(world.state, world.plan.places[HOST], read_target(f"{WWW}:22"))
     assert f"{WWW}:22/TCP" in entry.as_entry()
     lookup.assert_not_called()
 

@@ -9,8 +9,8 @@ from dnsproxy.errors import Finding
 from dnsproxy.explain.own_rules import questions
 from dnsproxy.explain.own_rules.report import NO_DNS, Answer
 from dnsproxy.explain.why import probe
-from dnsproxy.explain.why.case import Case
 from dnsproxy.explain.why.causes import read_target
+from dnsproxy.explain.why.diagnosis import diagnose
 from dnsproxy.explain.why.facts import Reply
 from dnsproxy.explain.why.surroundings import CONNECTION, Obstacle
 from dnsproxy.namemanager.elements import SetSpec
@@ -49,9 +49,7 @@ def explain(world, monkeypatch):
         monkeypatch.setattr(world.state.surroundings, "obstacles", AsyncMock(return_value=list(obstacles)))
         monkeypatch.setattr(questions, "about_connection", AsyncMock(return_value=rules or Answer()))
         async with world.writing():
-            finding, evidence = await Case(
-                world.state, world.plan.places[client], read_target(target)
-            ).diagnose()
+            finding, evidence = await diagnose(world.state, world.plan.places[client], read_target(target))
         return finding, [item.line() for item in evidence]
 
     return explain

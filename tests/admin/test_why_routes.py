@@ -9,7 +9,7 @@ from helpers.commands.answers import evidence_lines
 from dnsproxy.admin.why import why
 from dnsproxy.errors import Finding
 from dnsproxy.explain.own_rules import questions
-from dnsproxy.explain.why import case
+from dnsproxy.explain.why import inquiry
 from dnsproxy.explain.why.facts import Reply
 from dnsproxy.proxy.upstream.servers import FAILURES, Routes, Server
 from dnsproxy.wire import addresses, names
@@ -68,7 +68,7 @@ async def test_the_server_of_other_names_does_not_replace_a_blocked_one(
     world, monkeypatch, name, asked, other
 ):
     cached = Reply(addresses=(addresses.from_text(ADDRESS),))
-    monkeypatch.setattr(case, "ask_as", AsyncMock(return_value=cached))
+    monkeypatch.setattr(inquiry, "ask_as", AsyncMock(return_value=cached))
     world.learn(CI, name, ADDRESS)
     block(monkeypatch, asked)
     assert "still resolves, but that will not last" in (await ask(world, name)).answer

@@ -1,4 +1,4 @@
-"""Puts what `case.py` has found into words, as the evidence of `why`."""
+"""Puts what `evidence_lines.py` has chosen into words, as the evidence of `why`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """All that counts about one client and one target, in four parts: policy, DNS, firewall and history.
 
-A text is empty if there is nothing to tell. `case.py` collects the facts of the running daemon.
+A text is empty if there is nothing to tell. `collecting.py` collects the facts of the running daemon.
 """
 
 from __future__ import annotations

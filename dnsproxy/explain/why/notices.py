@@ -9,8 +9,8 @@ from dnsproxy.explain.entries import homes
 from dnsproxy.explain.entries.homes import Home
 from dnsproxy.explain.entries.proposal import Blocked, NoProposal, propose
 from dnsproxy.explain.why import judge, variants, why
-from dnsproxy.explain.why.case import Case
 from dnsproxy.explain.why.causes import on_port
+from dnsproxy.explain.why.diagnosis import diagnose
 from dnsproxy.explain.why.refusals import plain, port_of
 from dnsproxy.observe.news import has_settled
 from dnsproxy.proxy.records.seen_entries import SeenName
@@ -59,7 +59,7 @@ async def next_notice(state: Daemon, key: str, queue: Queue, ahead: float) -> No
     if place is None:
         advice = _advice_for_ended_endpoint(state, key, refusal)
     else:
-        explanation, _ = await Case(state, place, why.target_for(state, place, refusal)).diagnose(brief=True)
+        explanation, _ = await diagnose(state, place, why.target_for(state, place, refusal), brief=True)
         if explanation.fine:  # It has been allowed meanwhile.
             return None
         advice = explanation.advice

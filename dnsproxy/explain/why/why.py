@@ -1,4 +1,44 @@
-"""Why a client cannot reach a target, or can: finds the client, and the case to explain."""
+"""Why a client cannot reach a target, or can.
+
+A *target* is a name or an address, perhaps with a port. The result is one *explanation*, which is a sentence
+with a piece of advice, and some lines of *evidence*. The explanation is *fine* if nothing here blocks.
+
+Many things can be wrong at once, and one fault brings others about. So `why` does not stop at the first fault
+that it meets. It collects *facts* without weighing them, and then goes through an ordered list of *causes*.
+The causes read nothing but the facts, so `why --files` can use them without a daemon.
+
+This file does step 1. `diagnose` in `diagnosis.py` is the list of the other steps.
+
+1. Choose the endpoint and the target. Without a target, it is the last refusal. Without a client, the
+   endpoints that the target concerns most are tried, up to the first one with a problem.
+2. Settle what the question is about: one name, one address and one port (`inquiry.py`). For an allowed name,
+   the proxy sends a query in the place of the client. The result is a frozen `Inquiry`.
+3. Answer the questions that need no facts, such as one about port 53 (`special_cases.py`). A name of
+   multicast DNS, or a short name that a search list completes, starts again at step 2 with another target.
+4. Collect the facts (`collecting.py`). `facts.py` defines their four parts, and finds that of the policy. The
+   others come from `dns_facts.py`, `firewall_facts.py` and `history_facts.py`.
+5. Take the first cause that applies (`causes.py`).
+6. If that is fine, connect to the server from this host (`trial_connection.py`). A failure is one more fact,
+   with which step 5 is repeated.
+7. Add the commands that help (`remedies.py`), and what is known besides (`evidence_lines.py`).
+
+For example, a policy allows `git.example.com:443` to the endpoint `ci`, whose `git clone` over SSH has just
+failed. The user runs `dnsproxy why ci`.
+
+1. The last refusal of `ci` is a connection to port 22 of 192.0.2.7, so that is the target.
+2. `ci` has got this address for git.example.com, so that is the name. The user has not asked about a name,
+   so no query is sent.
+3. No special case applies.
+4. The policy allows the name, and `opens` port 443. The firewall has not `allowed` the connection. The client
+   has `asked` for the name, and `tried` the address.
+5. `_wrong_port` is the first cause that applies. It answers "192.0.2.7 (git.example.com) is closed to
+   default/ci on port 22/tcp: its rule opens 443/tcp only", and its advice is the entry for port 22.
+6. This is not fine, so no connection is tried.
+7. The evidence has the `dnsproxy allow` commands for that entry, the rule, the lease and the refusal.
+
+Two other parts use these steps. `notices.py` explains new refusals without being asked, and `drafting.py`
+finds the entry for a draft of the admin API. The remaining files each serve a step with one topic.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +52,6 @@ from dnsproxy.explain.entries.homes import Home, home_of
 from dnsproxy.explain.entries.workloads import full_name
 from dnsproxy.explain.status.enforcement import Mode, enforcement
 from dnsproxy.explain.why import ended_containers
-from dnsproxy.explain.why.case import Case, addresses_of, caveat_of
 from dnsproxy.explain.why.causes import (
     Explained,
     Explanation,
@@ -26,8 +65,10 @@ from dnsproxy.explain.why.causes import (
     unknown_client,
     where_to_look,
 )
+from dnsproxy.explain.why.diagnosis import diagnose
 from dnsproxy.explain.why.evidence import Evidence
 from dnsproxy.explain.why.full_names import domains_of_host
+from dnsproxy.explain.why.inquiry import addresses_of
 from dnsproxy.explain.why.refusals import (
     RECENT,
     SHOWN,
@@ -37,6 +78,7 @@ from dnsproxy.explain.why.refusals import (
     refusals_of,
     target_of,
 )
+from dnsproxy.explain.why.special_cases import caveat_of
 from dnsproxy.explain.why.variants import names_with_private_address, wanted_refusals
 from dnsproxy.proxy.records.seen_entries import SeenName
 from dnsproxy.rules import containers
@@ -91,7 +133,7 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
             target = _as_service(state, who, target)
         elif who.is_host and not text.endswith("."):
             target = _as_host_has_found(state, target)
-        return _explained(*await Case(state, state.plan.places[who.key], target).diagnose())
+        return _explained(*await diagnose(state, state.plan.places[who.key], target))
     return await _explain_last_refusal(state, who)
 
 
@@ -149,7 +191,7 @@ async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explaine
         advice = "dnsproxy status   # if something fails all the same"
         nothing = Explanation(f"nothing was refused to {whom} in the last week", advice, fine=True)
         return _explained((caveat_of(state, who) if who else None) or nothing)
-    explanation, evidence = await Case(state, *last).diagnose()
+    explanation, evidence = await diagnose(state, *last)
     key = last[0].key
     return _explained(explanation, [*evidence, *refusal_evidence(state, key, wanted_refusals(state, key))])
 
@@ -305,7 +347,7 @@ async def _explain_for_most_concerned(state: Daemon, target: Target) -> Explaine
 
     fine: list[Explained] = []
     for place in concerned[:SHOWN]:
-        explanation, evidence = await Case(state, place, target).diagnose()
+        explanation, evidence = await diagnose(state, place, target)
         if not explanation.fine:
             return _explained(explanation, [*evidence, *(Evidence("also", each.answer) for each, _ in fine)])
         fine.append((explanation, evidence))

@@ -1,0 +1,99 @@
+"""The part of the firewall's facts that comes from the user's own rules.
+
+If our firewall does not filter an endpoint, the daemon only fills sets, and the user's rules decide about the
+packets. An address in a set then only suggests that a connection passes. `explain/own_rules/` evaluates the
+rules in the kernel, and this file turns its answer into facts.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from dnsproxy.errors import FAILURES, DnsproxyError
+from dnsproxy.explain.own_rules import questions
+from dnsproxy.explain.why import judge
+from dnsproxy.explain.why.causes import on_port
+from dnsproxy.explain.why.inquiry import elements_with, upstreams_for
+from dnsproxy.explain.why.surroundings import CONNECTION, QUERIES, Obstacle
+from dnsproxy.rules import own_sets
+
+if TYPE_CHECKING:
+    from dnsproxy.errors import Finding
+    from dnsproxy.explain.daemon import Daemon
+    from dnsproxy.explain.own_rules.report import Answer
+    from dnsproxy.explain.why.facts import FirewallFacts
+    from dnsproxy.explain.why.inquiry import Inquiry
+
+
+def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer: Answer) -> FirewallFacts:
+    """Add what the user's rules certainly do, which outweighs what the sets suggest."""
+    is_in_sets = _is_in_sets(state, inquiry, facts)
+    # The kernel has the address in these sets, but we have not put it there, so the user has.
+    applied = state.plan.kernel.applied
+    of_user = [spec for spec in answer.sets if not (spec.ours or inquiry.address in applied.get(spec, {}))]
+    if of_user and inquiry.target.address and not is_in_sets:
+        spec, is_in_sets = of_user[0], True
+        facts = replace(facts, own_element=f"{spec.family} {spec.table} {spec.name}")
+
+    # A client that cannot ask the proxy never gets as far as the connection. But it may ask any other
+    # server if the address gets into the set without its query.
+    needs_proxy = inquiry.target.name and not (of_user or inquiry.view.grants(inquiry.name).is_followed)
+    if answer.lookup and needs_proxy and answer.lookup.severity in FAILURES:
+        return replace(facts, obstacle=Obstacle(answer.lookup.message, answer.lookup.fix, subject=QUERIES))
+
+    # A refusal is a fault of the rules only if the policy wants the connection to pass.
+    is_meant_to_pass = is_in_sets or not state.plan.policy.selection(inquiry.endpoint).restricted
+    port = inquiry.likely_port
+    if answer.refuser and is_meant_to_pass:
+        problem = f"{answer.refuser} refuses {answer.refused}"
+        if port:
+            problem += f" {on_port(port)}"
+        return replace(facts, obstacle=Obstacle(problem, answer.fix, subject=CONNECTION))
+    if answer.refuser:  # Even rules that use none of the sets may refuse an address.
+        return replace(facts, free="")
+    # The rules do not see the connection, or we cannot tell what they do with it.
+    if not answer.passes:
+        return replace(facts, rules_are_unknown=bool(answer.doubt))
+
+    port = port or answer.port or judge.HTTPS
+    facts = replace(facts, barred="")  # A denial only keeps an address out of the sets.
+    if is_meant_to_pass or facts.free:
+        return replace(facts, accepted_on=port)
+    return replace(facts, free=f"it is in none of your sets, but your rules accept it {on_port(port)}")
+
+
+def _is_in_sets(state: Daemon, inquiry: Inquiry, facts: FirewallFacts) -> bool:
+    """Tell whether the policy has opened the connection in a set that the user's rules may read."""
+    if not (facts.named_sets_only and inquiry.address):
+        return bool(facts.allowed)
+    # No rule reads our sets `ep.*`, so only an element in one of the user's sets counts.
+    elements = elements_with(state, inquiry.place, inquiry.grants, inquiry.address)
+    holding = [element.spec for element in elements if not element.spec.ours]
+    # A twin, which is the set for the entries with ports, may have the address only for other ports.
+    return any(facts.allowed or not spec.ports for spec in holding)
+
+
+async def has_named_sets_only(state: Daemon, inquiry: Inquiry) -> bool:
+    """Tell whether the endpoint's policies name sets, and no firewall rule uses its own sets."""
+    plan, endpoint = state.plan, inquiry.endpoint
+    if plan.governs(endpoint) or not own_sets.restriction_of(plan.policy, endpoint).sets:
+        return False
+    with suppress(DnsproxyError, OSError):
+        return not await state.sets.count_rules(list(inquiry.place.sets.values()))
+    return False
+
+
+async def blocked_upstream(state: Daemon, inquiry: Inquiry) -> Finding | None:
+    """Return the rule of the user's that keeps the name from getting a new answer, if there is one."""
+    if inquiry.reply is None or inquiry.answering_server:
+        return None
+    servers = set(map(str, upstreams_for(state, inquiry)))
+    all_faults = await questions.about_upstream(state, inquiry.endpoint)
+    faults = [fault for fault in all_faults if fault.subject in servers]
+    has_other_server = bool(servers - {fault.subject for fault in faults})
+    # A blocked server is no cause as long as another one answers.
+    if inquiry.reply.code != "SERVFAIL" and has_other_server:
+        return None
+    return faults[0] if faults else None
