@@ -1,11 +1,29 @@
 """The causes why a client cannot reach a target, in the order in which they are looked for.
 
-Each cause is a function of the facts. It returns a `Explanation`, or None if it does not apply. The first one
-that applies is the answer, so a cause that brings others about stands before them: without an upstream
-server, for example, a name has no address either.
+A *cause* is a function of the `Facts`. It returns an `Explanation`, or None if it does not apply. It does no
+I/O: `collecting.py` collects the facts of the running daemon, and `explain_by_files` those of the files.
+
+Several causes often apply at once. The first one in CAUSES is the answer, so a cause that brings others about
+stands before them, and a cause need not rule out the earlier ones. Roughly, the order is that in which a
+client meets them:
+
+1. The firewall does not decide about this client, as when it is unknown or the firewall is not active.
+2. The name is denied, or DNS has no answer for it.
+3. No rule opens the address, the port or the server name, or the address is not in the sets.
+4. The policy allows the connection, but something else stops it, such as another table or the server.
+5. Nothing here blocks it. These explanations are `fine`, and the last one always applies.
+
+For example, the upstream server is down, so an allowed name gets SERVFAIL and has no address. Both
+`_no_answer` and `_no_address` apply. The first stands earlier, so the user is told to test the server, and
+not to look for the records of the name.
+
+Many causes begin with `facts.decided`. It means that the connection passes even without an entry for this
+name and port, as in audit mode, so that the lack of one explains nothing. If one more entry would settle the
+matter, the explanation is a `MissingRule`, which carries that entry for the commands that save it.
 
 A new cause is a function, its place in CAUSES, and its line in tests/explain/why/test_causes.py.
-`case.py` collects the facts of the running daemon, `explain_by_files` those of the files.
+
+Before the causes, this file reads the targets and the clients that users type.
 """
 
 from __future__ import annotations
@@ -261,19 +279,37 @@ def unknown_client(policy: Policy, address: str, *, sets_only: bool, siblings: S
 
 def _files_to_join(policy: Policy, siblings: Sequence[bytes]) -> str:
     """Return which policies in short form should list an unknown address, or "" if there are none."""
-    networks = [ip_network(address) for address in siblings]
-    of_machine = (each for each in policy.statements if each.clients and each.clients.include_any(networks))
-    if files := {statement.place.file for statement in of_machine}:
-        return " and ".join(sorted(files))
-    restricting = [
-        statement for statement in policy.statements if statement.clients and statement.default_deny
-    ]
-    # A policy that lists other machines is likelier to suit it than one for this host alone.
-    for_machines = [each for each in restricting if each.clients and each.clients.machines]
-    files = {statement.place.file for statement in for_machines or restricting}
-    if len(files) > 1:  # A guess could give it the names of another network.
+    # If policies list another address of the same machine, this address belongs in all of them.
+    if files_of_machine := _files_that_list(policy, siblings):
+        return " and ".join(sorted(files_of_machine))
+    candidates = _restricting_files(policy)
+    if len(candidates) > 1:  # A guess could give it the names of another network.
         return "the file that is meant for it"
-    return min(files, default="")
+    return min(candidates, default="")
+
+
+def _files_that_list(policy: Policy, listed: Sequence[bytes]) -> set[str]:
+    """Return the files whose `clients` include one of some addresses."""
+    networks = [ip_network(address) for address in listed]
+    files = set()
+    for statement in policy.statements:
+        if statement.clients and statement.clients.include_any(networks):
+            files.add(statement.place.file)
+    return files
+
+
+def _restricting_files(policy: Policy) -> set[str]:
+    """Return the files that restrict their `clients`, and that a new machine could join."""
+    for_machines, for_host_alone = set(), set()
+    for statement in policy.statements:
+        if not (statement.clients and statement.default_deny):
+            continue
+        if statement.clients.machines:
+            for_machines.add(statement.place.file)
+        else:
+            for_host_alone.add(statement.place.file)
+    # A policy that lists other machines is likelier to suit it than one for this host alone.
+    return for_machines or for_host_alone
 
 
 def missing_annotations(policy: Policy, endpoint: Endpoint, *, governed: bool) -> Iterator[Evidence]:
