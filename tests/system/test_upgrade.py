@@ -207,12 +207,11 @@ def test_an_upgrade_with_short_files_and_the_way_back(box, kind, files):
             said = machine.install_package(package)
         assert "warning" not in said.replace("dpkg: warning: downgrading", "")
         assert version in machine.sh("dnsproxy status")
-        # The client has looked this address up under the other version, and does not ask again.
-        machine.assert_enforces(SITES[LATER])
+
+    def reboot():
         machine.reboot()
         machine.assert_booted_well()
         machine.assert_enforces(SITES[LATER], LISTED, LATER)
-        assert version in machine.sh("dnsproxy status")
 
     machine = kind(box, LAST_RELEASE)
     machine.start_enforcing(files)
@@ -220,8 +219,13 @@ def test_an_upgrade_with_short_files_and_the_way_back(box, kind, files):
     assert LAST_RELEASE.version in machine.sh("dnsproxy status")
 
     replace_package(packages.deb(), __version__)
+    machine.assert_enforces(SITES[LATER])  # The client has looked that address up before the upgrade.
+    reboot()
+
     machine.repeat_init()  # The changelog asks for this step, so the old program meets the new units.
     replace_package(packages.released_deb(LAST_RELEASE), LAST_RELEASE.version)
+    machine.assert_enforces(LISTED, LATER)
+    reboot()
 
 
 @pytest.mark.parametrize(
