@@ -268,6 +268,7 @@ def test_a_client_without_an_endpoint_is_noted_for_ten_minutes():
         world.now += 1
         world.ask("a.test", source)
     world.now += 599
+    world.enforce(world.force)  # A reload does not end the note.
     assert found(world) == ["note unknown-client"]
     assert only_finding(world).subject == "10.9.0.2"
     world.now += 2

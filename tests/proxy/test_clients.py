@@ -45,9 +45,18 @@ def test_an_unknown_sender_is_refused_counted_logged_and_listed():
     assert last_outcome(world) == "REFUSED"
     assert world.counted() == {"queries": 2, "strangers": 1, "forwarded": 1}
     assert (world.events[0].client, world.events[0].outcome) == (STRANGER, "denied")
-    [stranger] = world.exchange.clients.of(None)
-    assert (stranger.source, stranger.refused) == (STRANGER, (100.0, WIRE_NAME))
+    assert list(world.exchange.clients.strangers()) == [(STRANGER, WIRE_NAME, 100.0)]
     assert [client.source for client in world.exchange.clients.of(world.endpoint())] == [CI]
+
+
+def test_only_the_last_of_very_many_unknown_senders_are_listed():
+    world = World()
+    forged = [bytes([10, 99, *divmod(number, 256)]) for number in range(1500)]
+    for source in forged[0], *forged[:900], forged[0], *forged[900:]:
+        world.ask(NAME, source=source)
+    listed = [stranger.source for stranger in world.exchange.clients.strangers()]
+    assert (len(listed), listed[0]) == (1000, forged[-1])
+    assert (forged[0] in listed, forged[1] in listed) == (True, False)
 
 
 @pytest.mark.parametrize("cause", ["new container", "container in a known network", "MAC address"])

@@ -92,7 +92,7 @@ if TYPE_CHECKING:
     from dnsproxy.explain.why.facts import Facts
     from dnsproxy.explain.why.refusals import Refusal
     from dnsproxy.namemanager.plan import Place
-    from dnsproxy.proxy.queries import Client
+    from dnsproxy.proxy.clients import Stranger
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Rule
 
@@ -178,13 +178,11 @@ async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explaine
     stranger = next(_strangers(state), None) if who is None else None
     ended = ended_containers.last_refusal(state) if who is None else None
     known_at = wanted_refusals(state, last[0].key)[0].last if last else -inf
-    stranger_at = stranger.refused[0] if stranger else -inf  # `refused` is the time and the name.
+    stranger_at = stranger.refused_at if stranger else -inf
     if ended and ended.refusal.last > max(known_at, stranger_at):
         return _explained(*ended_containers.explain(state, ended))
     if stranger and stranger_at > known_at:
-        told = Evidence(
-            "refused", f"{plain(stranger.refused[1])}, {relative(state.clock() - stranger.refused[0])}"
-        )
+        told = Evidence("refused", f"{plain(stranger.name)}, {relative(state.clock() - stranger_at)}")
         return _explained(explain(_unknown(state, addresses.to_text(stranger.source))), [told])
     if last is None:
         whom = "anybody" if who is None else who.key
@@ -268,7 +266,7 @@ def _client_in(state: Daemon, text: str) -> Endpoint | str | None:
     who = read_client(state.endpoints(), text)
     if isinstance(who, str):
         address = addresses.from_text(who)
-        return who if any(each.source == address for each in state.exchange.clients.of(None)) else None
+        return who if any(each.source == address for each in state.exchange.clients.strangers()) else None
     if (
         who is None
         or text in (who.key, who.name)
@@ -291,12 +289,10 @@ def _container_of_service(state: Daemon, text: str) -> Endpoint | None:
     return None
 
 
-def _strangers(state: Daemon) -> Iterator[Client]:
-    """Yield the unknown clients whose queries were refused lately, the last one first."""
+def _strangers(state: Daemon) -> Iterator[Stranger]:
+    """Return the unknown clients whose queries were refused lately, the last one first."""
     since = state.clock() - RECENT
-    for client in sorted(state.exchange.clients.of(None), key=lambda each: -each.refused[0]):
-        if client.refused[0] >= since:
-            yield client
+    return (stranger for stranger in state.exchange.clients.strangers() if stranger.refused_at >= since)
 
 
 async def _places(state: Daemon) -> AsyncIterator[Place]:
@@ -351,10 +347,10 @@ async def _explain_for_most_concerned(state: Daemon, target: Target) -> Explaine
         if not explanation.fine:
             return _explained(explanation, [*evidence, *(Evidence("also", each.answer) for each, _ in fine)])
         fine.append((explanation, evidence))
-    for client in _strangers(state):
-        if client.refused[1] == target.name:
-            stranger = _unknown(state, addresses.to_text(client.source))
-            return _explained(explain(stranger), (Evidence("also", each.answer) for each, _ in fine))
+    for stranger in _strangers(state):
+        if stranger.name == target.name:
+            facts = _unknown(state, addresses.to_text(stranger.source))
+            return _explained(explain(facts), (Evidence("also", each.answer) for each, _ in fine))
     (explanation, evidence), *others = fine
     return _explained(explanation, [*evidence, *(Evidence("also", each.answer) for each, _ in others)])
 
