@@ -1,7 +1,8 @@
 """Sorts the clients of Endpoint documents and of short files into endpoints.
 
 The rule is that a machine gets every file that lists it, by an address, a network around it or its MAC
-address, and every policy that selects its Endpoint.
+address, and every policy that selects its Endpoint. It may ask for what any of these allows, unless one
+denies it. A file with only `deny` leaves all other names open.
 
 A *client* is an address, a network or a MAC address. A *short file* is a policy that lists its own clients,
 as `clients: [10.1.0.5]` does. An *Endpoint* is a document that gives some clients a name and labels, by which
@@ -14,13 +15,14 @@ So listing a machine in a further file never takes a file away from it. Three st
     this file         makes an endpoint of the clients that belong together and have equal surroundings
     selection.py      gives that endpoint the policies of all its surroundings (`StatementFinder`)
 
-The rule has one exception. A machine can choose its IP address. So if a policy restricts it by its MAC
-address, a file that lists only a part of its link adds restrictions, but allows it nothing.
+The main exception concerns MAC addresses, since a machine can choose its IP address. If a policy restricts it
+by its MAC address, a file that lists its present address, but not its whole link, adds restrictions and
+allows it nothing.
 
-The *holder* of a client is its Endpoint document, or else the shortest file that lists it. The clients of a
-holder share an endpoint with its name, so that a lookup over IPv4 also opens an address for IPv6. But all
-clients of an endpoint have the same policies. So a holder falls into *parts* where different files or
-Endpoints are around its clients (surroundings.py):
+The *holder* of a client is its Endpoint document, or else the file with the fewest clients that lists it. The
+clients of a holder form one endpoint, which is named after the holder. So a lookup over IPv4 also opens an
+address for IPv6. If different files or Endpoints are around these clients, they need different policies, and
+the holder is split into *parts*:
 
     inventory.yaml lists 10.1.0.5 and 10.2.0.5     inventory          10.1.0.5       gets inventory.yaml
     vlan2.yaml lists 10.2.0.0/24                   inventory-vlan2    10.2.0.5       gets both files
@@ -145,7 +147,10 @@ class _Part:
         return self.key.certain.names | self.key.present.names
 
     def rank(self, block_lists: frozenset[str]) -> tuple[object, ...]:
-        """Return its place among the parts of its holder, of which the first one keeps the name."""
+        """Return its place among the parts of its holder, of which the first one keeps the name.
+
+        `block_lists` are the files with only `deny`. They count last, so that adding one renames little.
+        """
         # Addresses do not move, so their name does not depend on where a machine is.
         can_move = all(isinstance(client, bytes) for client in self.clients)
         by_files = len(self.names - block_lists), len(self.names), sorted(self.names), bool(self.choices)

@@ -1,8 +1,8 @@
 """Finds the short files and the Endpoint documents that are *around* a client. It gets their policies.
 
-A file is around the clients that it lists, and around all that lies inside its networks. An Endpoint is
-around the clients of files for which it has the longest prefix. A client of an Endpoint document has no other
-Endpoint around it.
+A file is around the clients that it lists, and around all that lies inside its networks. Of the Endpoints
+that contain a client of a file, only the narrowest is around it. A client of an Endpoint document has no
+other Endpoint around it.
 
 For example, lan.yaml lists 10.1.0.0/24, and tv.yaml lists 10.1.0.5. The Endpoint `home` has 10.1.0.0/16. All
 three are around 10.1.0.5, so it gets both files, and the policies that select `home`. If an Endpoint `tv` has

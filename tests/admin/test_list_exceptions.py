@@ -18,7 +18,8 @@ from dnsproxy.cache.aliases import Alias
 from dnsproxy.cli.uses import entry_text
 from dnsproxy.config import read as read_settings
 from dnsproxy.explain.diff.sides import EndpointRules
-from dnsproxy.explain.why.causes import explain_by_files, read_target
+from dnsproxy.explain.why.causes import explain_by_files
+from dnsproxy.explain.why.targets import read_target
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire import addresses, names

@@ -10,9 +10,9 @@ from helpers.commands.admin_world import CI, HOST, POLICY, WEB, World
 from dnsproxy.admin.why import why
 from dnsproxy.cache.zombies import Departed
 from dnsproxy.explain.why import probe
-from dnsproxy.explain.why.causes import read_target
 from dnsproxy.explain.why.drafting import entry_as_given
 from dnsproxy.explain.why.facts import Reply
+from dnsproxy.explain.why.targets import read_target
 from dnsproxy.linux.hosts_file import HostsTable
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.wire import addresses, names

@@ -9,10 +9,10 @@ from dnsproxy.errors import Finding
 from dnsproxy.explain.own_rules import questions
 from dnsproxy.explain.own_rules.report import NO_DNS, Answer
 from dnsproxy.explain.why import probe
-from dnsproxy.explain.why.causes import read_target
 from dnsproxy.explain.why.diagnosis import diagnose
 from dnsproxy.explain.why.facts import Reply
 from dnsproxy.explain.why.surroundings import CONNECTION, Obstacle
+from dnsproxy.explain.why.targets import read_target
 from dnsproxy.namemanager.elements import SetSpec
 from dnsproxy.rules.compiled import Destination
 from dnsproxy.wire import addresses

@@ -18,7 +18,7 @@ from dnsproxy.cli.client import Admin
 from dnsproxy.cli.learn import ALL_ALLOWED
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
 from dnsproxy.explain.entries import saving
-from dnsproxy.explain.why.causes import read_target
+from dnsproxy.explain.why.targets import read_target
 from dnsproxy.install.doctor import checks
 from dnsproxy.install.doctor.settings import checked_files
 from dnsproxy.rules import containers, documents, parsing

@@ -209,7 +209,7 @@ def test_the_advice_works_for_an_upstream_server_under_the_block_list_of_its_net
         home.apply(APP, upstream={"servers": [PIHOLE], "attempt": 0.1, "timeout": 0.5})
         assert ask(home.app, "before.good.test", PROXY) == "SERVFAIL"
         said = " ".join(home.dnsproxy("check", "--config", home.config).stdout.split())
-        assert f"Change `clients` in {house} to leave {PIHOLE} out" in said
+        assert f"in {house}, list only addresses and networks that leave {PIHOLE} out" in said
 
         house.write_text("clients: [10.10.0.0/27]\ndeny: [ads.test]\n")
         home.admin("POST", "/v1/reload")

@@ -45,7 +45,7 @@ def test_an_unknown_sender_is_refused_counted_logged_and_listed():
     assert last_outcome(world) == "REFUSED"
     assert world.counted() == {"queries": 2, "strangers": 1, "forwarded": 1}
     assert (world.events[0].client, world.events[0].outcome) == (STRANGER, "denied")
-    assert list(world.exchange.clients.strangers()) == [(STRANGER, WIRE_NAME, 100.0)]
+    assert world.exchange.clients.strangers(since=0) == [(STRANGER, WIRE_NAME, 100.0)]
     assert [client.source for client in world.exchange.clients.of(world.endpoint())] == [CI]
 
 
@@ -54,7 +54,7 @@ def test_only_the_last_of_very_many_unknown_senders_are_listed():
     forged = [bytes([10, 99, *divmod(number, 256)]) for number in range(1500)]
     for source in forged[0], *forged[:900], forged[0], *forged[900:]:
         world.ask(NAME, source=source)
-    listed = [stranger.source for stranger in world.exchange.clients.strangers()]
+    listed = [stranger.source for stranger in world.exchange.clients.strangers(since=0)]
     assert (len(listed), listed[0]) == (1000, forged[-1])
     assert (forged[0] in listed, forged[1] in listed) == (True, False)
 

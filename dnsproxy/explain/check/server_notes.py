@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from dnsproxy.config import Config
+    from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.snapshot import InForce
     from dnsproxy.wire.addresses import ServerAddress
@@ -72,21 +73,20 @@ def _loop(config: Config, force: InForce, server: ServerAddress) -> str:
         return ""
     loop = f"a DNS loop, if {server} asks other servers: its queries come back to the proxy"
     if not force.is_local(address):  # Another machine's queries are intercepted only on an inside link.
-        return f"{loop}. {_way_to_exempt(force, server)}" if _inside_link(config, address) else ""
+        return f"{loop}. {_way_to_exempt(force, server, endpoint)}" if _inside_link(config, address) else ""
     if config.firewall.host and not config.firewall.resolver_users:
         return f"{loop}. Set `upstream.servers` to its servers, or name its user in `firewall.resolver_users`"
     return ""
 
 
-def _way_to_exempt(force: InForce, server: ServerAddress) -> str:
+def _way_to_exempt(force: InForce, server: ServerAddress, endpoint: Endpoint | None) -> str:
     """Return what lets the queries of a machine on an inside link pass the proxy."""
-    endpoint = force.endpoints.find(from_text(server.address))
     statements = () if endpoint is None else force.policy.selecting(endpoint)
     # A short file applies to each machine that it lists, so an Endpoint alone would change nothing.
     short_files = sorted({statement.place.file for statement in statements if statement.clients})
     if not short_files:
         return "Give it an Endpoint that no policy selects"
     return (
-        f"Change `clients` in {' and '.join(short_files)} to leave {server.address} out, "
-        "and give it an Endpoint that no policy selects"
+        f"It must belong to an Endpoint that no policy selects. So in {' and '.join(short_files)}, "
+        f"list only addresses and networks that leave {server.address} out"
     )

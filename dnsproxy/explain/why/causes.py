@@ -4,14 +4,14 @@ A *cause* is a function of the `Facts`. It returns an `Explanation`, or None if 
 I/O: `collecting.py` collects the facts of the running daemon, and `explain_by_files` those of the files.
 
 Several causes often apply at once. The first one in CAUSES is the answer, so a cause that brings others about
-stands before them, and a cause need not rule out the earlier ones. Roughly, the order is that in which a
+stands before them, and each may assume that no earlier one applies. Roughly, the order is that in which a
 client meets them:
 
 1. The firewall does not decide about this client, as when it is unknown or the firewall is not active.
 2. The name is denied, or DNS has no answer for it.
 3. No rule opens the address, the port or the server name, or the address is not in the sets.
 4. The policy allows the connection, but something else stops it, such as another table or the server.
-5. Nothing here blocks it. These explanations are `fine`, and the last one always applies.
+5. Nothing here blocks it. These explanations are `fine`, as are a few earlier ones. The last always applies.
 
 For example, the upstream server is down, so an allowed name gets SERVFAIL and has no address. Both
 `_no_answer` and `_no_address` apply. The first stands earlier, so the user is told to test the server, and
@@ -22,8 +22,6 @@ name and port, as in audit mode, so that the lack of one explains nothing. If on
 matter, the explanation is a `MissingRule`, which carries that entry for the commands that save it.
 
 A new cause is a function, its place in CAUSES, and its line in tests/explain/why/test_causes.py.
-
-Before the causes, this file reads the targets and the clients that users type.
 """
 
 from __future__ import annotations
@@ -54,11 +52,9 @@ from dnsproxy.namemanager.elements import port_text, ports_text
 from dnsproxy.namemanager.plan import ANSWER_ELEMENTS
 from dnsproxy.proxy.budget import USED_UP
 from dnsproxy.rules import containers, icmp, own_sets
-from dnsproxy.rules.clients import as_text
 from dnsproxy.rules.compiled import Destination, Flow
 from dnsproxy.rules.default_sets import NAME_A_SET
-from dnsproxy.rules.entries import SCHEMES, to_ascii
-from dnsproxy.rules.fields import PROTOCOLS, WEB_PORTS, Check
+from dnsproxy.rules.fields import PROTOCOLS, WEB_PORTS
 from dnsproxy.rules.own_sets import sets_have_ports
 from dnsproxy.rules.pattern import is_sayable
 from dnsproxy.wire import addresses, names
@@ -67,115 +63,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from dnsproxy.cache.stages import Reason
+    from dnsproxy.explain.why.targets import Port, Target
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
 
 
-Port: TypeAlias = tuple[int, int]  # (protocol, port)
-
-_match_host_port_protocol = re.compile(r"(\[.+\]|[^/:]+|[0-9a-fA-F:.]+)(?::(\d{1,5})(?:/(\w+))?)?").fullmatch
 _match_service_name = re.compile(r".+\.([a-z0-9][a-z0-9-]*)\.svc\..+").fullmatch
-_match_protocol_number = re.compile(r"(.+):protocol-(\d{1,3})").fullmatch
-
-
-class Target(NamedTuple):
-    """A wire name or a packed address, and a port if one was given, with its check as in 443/TLS."""
-
-    name: bytes = b""
-    address: bytes = b""
-    port: Port | None = None
-    check: Check | None = None
-
-
-def read_target(text: str) -> Target:
-    """Read `api.example.com`, `192.0.2.1:443`, `[2001:db8::1]:53/UDP`, `192.0.2.1:ping` or a URL.
-
-    Other protocols without ports have their number: `192.0.2.1:protocol-47`.
-    With a final dot it is a name, even if a client asked for one that looks like an address or a URL.
-    ValueError for all else.
-    """
-    if text.endswith("."):
-        return Target(name=names.from_escaped(text) if "\\" in text else names.from_text(to_ascii(text)))
-    if text.endswith(":ping"):
-        target = read_target(text.removesuffix(":ping"))
-        return target._replace(port=icmp.PINGS[len(target.address) == 16])  # ICMPv6 for an IPv6 address
-    if portless := _match_protocol_number(text):
-        return read_target(portless[1])._replace(port=(int(portless[2]), 0))
-    scheme, _, place = text.rpartition("://")
-    parts = _match_host_port_protocol(place.partition("/")[0] if scheme else place)
-    host, number, protocol = parts.groups() if parts else ("", None, None)
-    check = Check.__members__.get((protocol or "").upper())
-    protocol = "TCP" if check or not protocol else protocol.upper()
-    # An unknown protocol becomes 0, which is an error. A missing port number becomes 0, which means no port.
-    port = PROTOCOLS.get(protocol, 0), int(number or SCHEMES.get(scheme.lower(), 0))
-    if not (parts and port[0] and port[1] <= 65_535):
-        raise ValueError(
-            f"{text!r} is neither an endpoint nor a target such as api.example.com:443 or 192.0.2.1"
-        )
-    try:
-        return Target(
-            address=addresses.from_text(host.strip("[]")), port=port if port[1] else None, check=check
-        )
-    except ValueError:
-        if ":" in host or host.rpartition(".")[2].isdigit():
-            raise ValueError(f"{text!r} is not an IP address, such as 192.0.2.1 or 2001:db8::1") from None
-        return Target(name=names.from_text(to_ascii(host)), port=port if port[1] else None, check=check)
-
-
-def read_client(table: EndpointTable, text: str) -> Endpoint | str | None:
-    """Return the endpoint that a text names, or whose IP or MAC address it is.
-
-    An address without an endpoint is returned as it is; None: the text is neither.
-    """
-    if (named := table.named(text)) is not None:
-        return named
-    if text.count(":") == 5:  # It may be a MAC address.
-        for endpoint in table.endpoints:
-            if text.lower() in map(as_text, endpoint.macs):
-                return endpoint
-    try:
-        return table.find(addresses.from_text(text)) or text
-    except ValueError:
-        return None
-
-
-def namesakes(table: EndpointTable, text: str) -> list[str]:
-    """Return the keys of the endpoints with this name, in all namespaces."""
-    return [each.key for each in table.endpoints if each.name == text]
-
-
-def containers_of(table: EndpointTable, text: str) -> list[Endpoint]:
-    """Return the containers of the Compose services that a text names."""
-    return [endpoint for endpoint in table.endpoints if containers.is_service(endpoint.labels, text)]
-
-
-def replicas_of(table: EndpointTable, text: str) -> list[Endpoint]:
-    """Return the containers of one Compose service. ValueError if several projects have such a service."""
-    found = containers_of(table, text)
-    services = sorted(set(map(containers.workload_key, found)))
-    if len(services) > 1:
-        raise ValueError(f"ambiguous name {text!r}: choose one of {', '.join(services)}")
-    return found
-
-
-def where_to_look(table: EndpointTable, text: str) -> str:
-    """Return a hint for a text that names no endpoint. It may name a Compose service."""
-    keys = [endpoint.key for endpoint in containers_of(table, text)]
-    if keys:
-        return f"for the Compose service, name one of its containers: {', '.join(keys)}"
-    return "see `dnsproxy endpoints list`"
-
-
-def no_such_endpoint(table: EndpointTable, text: str) -> str:
-    """Return the error for a text that names no endpoint, or more than one."""
-    if keys := namesakes(table, text):
-        return f"ambiguous endpoint {text!r}: choose one of {', '.join(keys)}"
-    message = f"unknown endpoint {text!r}: {where_to_look(table, text)}"
-    if text.startswith(f"{containers.SOURCE}/"):
-        message += (
-            ". A container that has stopped is known only if it has a dnsproxy label, until it is removed"
-        )
-    return message
 
 
 def rule_evidence(policy: Policy, endpoint: Endpoint, name: bytes) -> Iterator[Evidence]:
@@ -469,6 +362,16 @@ def _dig_name(name: str) -> str:
     return f"-q {shlex.quote(name)}" if name.startswith(("-", "+", "@")) else shlex.quote(name)
 
 
+def _dns_loop(facts: Facts) -> Explanation | None:
+    # In a loop, even NXDOMAIN can be our own denial of our own query.
+    if facts.loop is None or facts.reply is None or facts.reply.code == "NOERROR":
+        return None
+    if facts.blocked_upstream or facts.reply.reason == USED_UP:  # Then the query has not even left.
+        return None
+    problem, remedy = facts.loop
+    return Explanation(f"{facts.name} gets no answer because of {problem}", f"# {remedy}")
+
+
 def _no_such_service(facts: Facts) -> Explanation | None:
     if facts.home is not homes.Home.CLUSTER or facts.reply is None or facts.reply.code != "NXDOMAIN":
         return None
@@ -536,9 +439,6 @@ def _no_answer(facts: Facts) -> Explanation | None:
         return None
     if blocked := facts.blocked_upstream:
         return Explanation(f"{facts.name} gets no answer: {blocked.message}", blocked.fix)
-    if facts.loop:
-        problem, remedy = facts.loop
-        return Explanation(f"{facts.name} gets no answer because of {problem}", f"# {remedy}")
     reason = facts.reply.reason or f"the upstream server returns {facts.reply.code}"
     server = facts.servers[0] if facts.servers else "SERVER:53"
     answer = f"{facts.name} gets no answer: {reason} ({', '.join(facts.servers)})"
@@ -923,6 +823,7 @@ CAUSES: Final[tuple[Callable[[Facts], Explanation | None], ...]] = (
     _own_element,
     _denied,
     _full_set,
+    _dns_loop,
     _no_such_service,
     _no_such_name,
     _wrong_signature,

@@ -1,7 +1,8 @@
 """Explains why one endpoint can or cannot reach one target. `diagnose` is the list of steps.
 
 `why.py` has the model, an example, and the file of each step. The other functions here are the steps that
-call `diagnose` again, because the question leads to another target.
+can lead to another target, and so call `diagnose` again. That ends: a name of multicast DNS leads to an
+address, a short name to a full one, and the diagnosis of another refusal is brief, so it leads to no third.
 """
 
 from __future__ import annotations
@@ -12,11 +13,12 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.explain.status import multicast_dns
 from dnsproxy.explain.why import causes, evidence_lines, guest_dns, network_policies, remedies, special_cases
-from dnsproxy.explain.why.causes import Explanation, Target
+from dnsproxy.explain.why.causes import Explanation
 from dnsproxy.explain.why.collecting import collect_facts
 from dnsproxy.explain.why.evidence import ADVICE, MDNS, Evidence
 from dnsproxy.explain.why.inquiry import look_up, read_inquiry
 from dnsproxy.explain.why.refusals import plain, refusal_text, target_of
+from dnsproxy.explain.why.targets import Target
 from dnsproxy.explain.why.trial_connection import try_connecting
 from dnsproxy.linux import avahi
 from dnsproxy.wire import addresses
@@ -38,9 +40,9 @@ async def diagnose(state: Daemon, place: Place, target: Target, *, brief: bool =
 
     # Some questions are really about another target, or about a DNS message instead of a connection.
     if special_cases.is_multicast_name(state, inquiry):
-        return await _diagnose_multicast_name(state, inquiry)
+        return await _diagnose_multicast_name(state, inquiry, brief=brief)
     if full_name := special_cases.searched_name(state, inquiry):
-        return await _diagnose_full_name(state, inquiry, full_name)
+        return await _diagnose_full_name(state, inquiry, full_name, brief=brief)
     if transfer := special_cases.refused_transfer(state, inquiry):
         return transfer, []
     if intercepted := special_cases.intercepted_queries(state, inquiry):
@@ -74,7 +76,7 @@ async def diagnose(state: Daemon, place: Place, target: Target, *, brief: bool =
     return explanation, evidence
 
 
-async def _diagnose_multicast_name(state: Daemon, inquiry: Inquiry) -> Explained:
+async def _diagnose_multicast_name(state: Daemon, inquiry: Inquiry, *, brief: bool) -> Explained:
     """Explain a name of Avahi by its address. Such a lookup never passes the proxy, so it opens nothing."""
     if blocked := special_cases.blocked_multicast(state):
         return blocked
@@ -83,14 +85,15 @@ async def _diagnose_multicast_name(state: Daemon, inquiry: Inquiry) -> Explained
     if not address:
         return special_cases.unanswered_multicast(name)
     by_address = Target(address=address, port=inquiry.target.port)
-    explanation, evidence = await diagnose(state, inquiry.place, by_address)
+    explanation, evidence = await diagnose(state, inquiry.place, by_address, brief=brief)
     text = f"{name} is {addresses.to_text(address)}. {multicast_dns.BY_ADDRESS}"
     return explanation, [*evidence, Evidence(MDNS, text)]
 
 
-async def _diagnose_full_name(state: Daemon, inquiry: Inquiry, full_name: bytes) -> Explained:
+async def _diagnose_full_name(state: Daemon, inquiry: Inquiry, full_name: bytes, *, brief: bool) -> Explained:
     """Explain a short name by the full name that a resolver makes of it."""
-    explanation, evidence = await diagnose(state, inquiry.place, inquiry.target._replace(name=full_name))
+    by_full_name = inquiry.target._replace(name=full_name)
+    explanation, evidence = await diagnose(state, inquiry.place, by_full_name, brief=brief)
     text = f"{plain(inquiry.name)} has no address, so a resolver's search list leads to {plain(full_name)}"
     return explanation, [*evidence, Evidence("search", text)]
 
@@ -115,7 +118,7 @@ async def _with_other_problems(
 async def _advice_for_other_refusal(state: Daemon, inquiry: Inquiry) -> list[Evidence]:
     """Return the advice for something else that is still closed, such as the target of an HTTP redirect."""
     for refusal in evidence_lines.other_refusals(state, inquiry):
-        other, _ = await diagnose(state, inquiry.place, target_of(state, refusal))
+        other, _ = await diagnose(state, inquiry.place, target_of(state, refusal), brief=True)
         if not other.fine:
             text = f"it was just refused {refusal_text(state, refusal)}; if the app needs that:"
             return [Evidence("also", text), Evidence(ADVICE, other.advice)]

@@ -18,9 +18,9 @@ from dnsproxy.explain.why.special_cases import caveat_of, outside_of_policy
 if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.explain.entries.proposal import Proposal
-    from dnsproxy.explain.why.causes import Target
     from dnsproxy.explain.why.facts import Facts
     from dnsproxy.explain.why.inquiry import Inquiry
+    from dnsproxy.explain.why.targets import Target
     from dnsproxy.namemanager.plan import Place
 
 

@@ -35,8 +35,8 @@ from dnsproxy.wire import addresses, search_list
 
 if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon
-    from dnsproxy.explain.why.causes import Target
     from dnsproxy.explain.why.refusals import Refusal
+    from dnsproxy.explain.why.targets import Target
     from dnsproxy.rules.grants import Grant
 
 

@@ -65,7 +65,7 @@ def _about_lookup(state: Daemon, inquiry: Inquiry, facts: Facts) -> Iterator[Evi
     endpoint, given_name = inquiry.endpoint, inquiry.target.name
     if inquiry.reply:
         yield describing.answer(inquiry.reply)
-    yield from describing.hosts_entry(inquiry.hosts, inquiry.address)
+    yield from describing.hosts_entry(inquiry.hosts_file, inquiry.address)
     if inquiry.name:
         yield from describing.alias(state, inquiry.view, inquiry.cname_target or inquiry.name, facts.alias)
     yield from variant_lines(state, endpoint.key, given_name)

@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from collections.abc import Container, Iterator, Sequence
 
     from dnsproxy.explain.daemon import Daemon
-    from dnsproxy.explain.why.causes import Target
     from dnsproxy.explain.why.facts import Reply
+    from dnsproxy.explain.why.targets import Target
     from dnsproxy.linux.hosts_file import HostsTable
     from dnsproxy.namemanager.plan import Place
     from dnsproxy.proxy.records.seen_entries import SeenConnection
@@ -56,10 +56,10 @@ class Inquiry:
     asked_server: bytes  # the DNS server that it asks instead of the proxy
     answering_server: bytes  # the server that gets those queries, or b"" for the configured upstream servers
     view: View  # the policy for these queries, whereas `place.view` is for queries to the proxy
-    hosts: HostsTable  # what it finds in /etc/hosts
+    hosts_file: HostsTable  # what it finds in /etc/hosts
 
     # What it wants
-    target: Target  # as the user gave it, unless /etc/hosts or a CNAME has led `read_inquiry` to another
+    target: Target  # as `diagnose` got it, unless /etc/hosts or a CNAME has led `read_inquiry` to another
     name: bytes  # that of the target, or the name that best explains its address
     grants: Grants  # the ports and sets that the policy gives to `name`
     cname_target: bytes  # the name that the user gave, if that resolves only as the CNAME target of `name`
@@ -70,7 +70,7 @@ class Inquiry:
     addresses: tuple[bytes, ...]  # all addresses of the target
     address: bytes  # the one that is judged
     port: Port | None
-    sources: Sequence[bytes] = ()  # the endpoint's own addresses, or only b"" if none is known
+    sources: Sequence[bytes] = (b"",)  # the endpoint's own addresses, or only b"" if none is known
     reply: Reply | None = None  # the answer that the endpoint gets now, if we have asked
     attempt: SeenConnection | None = None  # its last refused connection to the target
     is_silent: bool = False  # Nothing at all has come from the endpoint.
@@ -118,7 +118,7 @@ def read_inquiry(state: Daemon, place: Place, target: Target) -> Inquiry:
         asked_server=asked_server,
         answering_server=destination.server,
         view=destination.view,
-        hosts=hosts,
+        hosts_file=hosts,
         target=target,
         name=name,
         grants=place.view.grants(name) if name else Grants(),

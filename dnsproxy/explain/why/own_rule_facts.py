@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer: Answer) -> FirewallFacts:
     """Add what the user's rules certainly do, which outweighs what the sets suggest."""
     is_in_sets = _is_in_sets(state, inquiry, facts)
-    # The kernel has the address in these sets, but we have not put it there, so the user has.
+    # `answer.sets` have the address in the kernel. If we have not put it there, the user has.
     applied = state.plan.kernel.applied
     of_user = [spec for spec in answer.sets if not (spec.ours or inquiry.address in applied.get(spec, {}))]
     if of_user and inquiry.target.address and not is_in_sets:

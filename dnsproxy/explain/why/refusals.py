@@ -5,8 +5,9 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from dnsproxy.explain.why.causes import Target, on_port
+from dnsproxy.explain.why.causes import on_port
 from dnsproxy.explain.why.evidence import Evidence
+from dnsproxy.explain.why.targets import Target
 from dnsproxy.proxy.records.seen_entries import SeenConnection, SeenName
 from dnsproxy.proxy.records.senders import in_words
 from dnsproxy.rules import icmp

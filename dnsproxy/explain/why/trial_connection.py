@@ -52,6 +52,6 @@ async def _host_can_stand_in(state: Daemon, inquiry: Inquiry, facts: Facts, tcp_
         return False  # The user's rules for this host may refuse what they accept from the client.
     if plan.force.is_local(inquiry.address):
         return True
-    # They may do so without any policy, too, or the host may lack the client's route.
+    # The user's rules may refuse this host even without a policy, or it may lack the client's route.
     ours = Flow(Destination(inquiry.address, (TCP, tcp_port)))
     return (await questions.about_connection(state, host, ours)).passes

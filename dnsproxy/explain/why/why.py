@@ -5,14 +5,15 @@ with a piece of advice, and some lines of *evidence*. The explanation is *fine* 
 
 Many things can be wrong at once, and one fault brings others about. So `why` does not stop at the first fault
 that it meets. It collects *facts* without weighing them, and then goes through an ordered list of *causes*.
-The causes read nothing but the facts, so `why --files` can use them without a daemon.
+The causes read nothing but the facts, so `why --files` can use them without a daemon (`explain_by_files`).
 
 This file does step 1. `diagnose` in `diagnosis.py` is the list of the other steps.
 
-1. Choose the endpoint and the target. Without a target, it is the last refusal. Without a client, the
-   endpoints that the target concerns most are tried, up to the first one with a problem.
-2. Settle what the question is about: one name, one address and one port (`inquiry.py`). For an allowed name,
-   the proxy sends a query in the place of the client. The result is a frozen `Inquiry`.
+1. Choose the endpoint and the target, which `targets.py` reads. Without a target, it is the last refusal.
+   Without a client, the endpoints that the target concerns most are tried, up to the first with a problem.
+2. Settle what the question is about: one name, one address and one port (`inquiry.py`). If no policy decides
+   about that name, this is the answer. For an allowed name, the proxy sends a query in the place of the
+   client. The result is a frozen `Inquiry`.
 3. Answer the questions that need no facts, such as one about port 53 (`special_cases.py`). A name of
    multicast DNS, or a short name that a search list completes, starts again at step 2 with another target.
 4. Collect the facts (`collecting.py`). `facts.py` defines their four parts, and finds that of the policy. The
@@ -52,19 +53,7 @@ from dnsproxy.explain.entries.homes import Home, home_of
 from dnsproxy.explain.entries.workloads import full_name
 from dnsproxy.explain.status.enforcement import Mode, enforcement
 from dnsproxy.explain.why import ended_containers
-from dnsproxy.explain.why.causes import (
-    Explained,
-    Explanation,
-    Target,
-    explain,
-    namesakes,
-    no_such_endpoint,
-    read_client,
-    read_target,
-    replicas_of,
-    unknown_client,
-    where_to_look,
-)
+from dnsproxy.explain.why.causes import Explained, Explanation, explain, unknown_client
 from dnsproxy.explain.why.diagnosis import diagnose
 from dnsproxy.explain.why.evidence import Evidence
 from dnsproxy.explain.why.full_names import domains_of_host
@@ -79,6 +68,15 @@ from dnsproxy.explain.why.refusals import (
     target_of,
 )
 from dnsproxy.explain.why.special_cases import caveat_of
+from dnsproxy.explain.why.targets import (
+    Target,
+    namesakes,
+    no_such_endpoint,
+    read_client,
+    read_target,
+    replicas_of,
+    where_to_look,
+)
 from dnsproxy.explain.why.variants import names_with_private_address, wanted_refusals
 from dnsproxy.proxy.records.seen_entries import SeenName
 from dnsproxy.rules import containers
@@ -86,7 +84,7 @@ from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses, names, search_list
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Iterator
+    from collections.abc import AsyncIterator, Iterable
 
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.explain.why.facts import Facts
@@ -175,7 +173,7 @@ def _of_ended_container(state: Daemon, text: str, client: str) -> Explained | No
 async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explained:
     """Explain the last refusal of an endpoint. With None, unknown clients and ended containers count too."""
     last = await _last_refusal(state, who)
-    stranger = next(_strangers(state), None) if who is None else None
+    stranger = next(iter(_strangers(state)), None) if who is None else None
     ended = ended_containers.last_refusal(state) if who is None else None
     known_at = wanted_refusals(state, last[0].key)[0].last if last else -inf
     stranger_at = stranger.refused_at if stranger else -inf
@@ -266,7 +264,7 @@ def _client_in(state: Daemon, text: str) -> Endpoint | str | None:
     who = read_client(state.endpoints(), text)
     if isinstance(who, str):
         address = addresses.from_text(who)
-        return who if any(each.source == address for each in state.exchange.clients.strangers()) else None
+        return who if any(each.source == address for each in _strangers(state)) else None
     if (
         who is None
         or text in (who.key, who.name)
@@ -289,10 +287,9 @@ def _container_of_service(state: Daemon, text: str) -> Endpoint | None:
     return None
 
 
-def _strangers(state: Daemon) -> Iterator[Stranger]:
+def _strangers(state: Daemon) -> list[Stranger]:
     """Return the unknown clients whose queries were refused lately, the last one first."""
-    since = state.clock() - RECENT
-    return (stranger for stranger in state.exchange.clients.strangers() if stranger.refused_at >= since)
+    return state.exchange.clients.strangers(since=state.clock() - RECENT)
 
 
 async def _places(state: Daemon) -> AsyncIterator[Place]:

@@ -274,7 +274,7 @@ class Flights:
             self._random_pool = [(ident, tables[number % _CASE_TABLES]) for ident, number in drawn]
         return self._random_pool.pop()
 
-    def sender_of(self, wire: bytes, end: int) -> Flight | None:
+    def flight_that_sent(self, wire: bytes, end: int) -> Flight | None:
         """Return the flight that has sent a query with this ID and letters. Its question ends at `end`."""
         for channel, flight in self._flights_with_id(wire[ID]):
             if _wire_for(flight, channel.server)[HEADER_SIZE:end] == wire[HEADER_SIZE:end]:

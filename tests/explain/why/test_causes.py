@@ -8,9 +8,10 @@ from dnsproxy.errors import Finding
 from dnsproxy.explain.entries.homes import Home, policy_of
 from dnsproxy.explain.status.findings import UPSTREAM
 from dnsproxy.explain.status.outsiders import Outsider
-from dnsproxy.explain.why.causes import CAUSES, Target, explain, read_client, read_target, rule_evidence
+from dnsproxy.explain.why.causes import CAUSES, explain, rule_evidence
 from dnsproxy.explain.why.facts import Facts, MissedSet, Reply, Shortage, freedom, policy_facts
 from dnsproxy.explain.why.surroundings import Obstacle
+from dnsproxy.explain.why.targets import Target, read_client, read_target
 from dnsproxy.proxy.budget import USED_UP
 from dnsproxy.rules.fields import Check
 from dnsproxy.rules.loading import load
@@ -58,6 +59,10 @@ CASES = {
     "_name_of_docker_host": (
         {"name": "host.docker.internal", "home": Home.LABEL, "reply": Reply("NXDOMAIN")},
         "default/ci cannot resolve host.docker.internal",
+    ),
+    "_dns_loop": (
+        {**OPEN, "reply": Reply("NXDOMAIN"), "loop": ("a DNS loop", "Exempt the proxy")},
+        "api.example.com gets no answer because of a DNS loop",
     ),
     "_no_such_service": (
         {**OPEN, "name": "db.shop.svc.cluster.local", "home": Home.CLUSTER, "reply": Reply("NXDOMAIN")},

@@ -5,7 +5,7 @@ from ipaddress import ip_network
 import pytest
 from helpers.commands.answers import by_policy
 
-from dnsproxy.explain.why.causes import read_target
+from dnsproxy.explain.why.targets import read_target
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.loading import load
 
