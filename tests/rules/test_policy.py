@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import gc
+import json
 import random
 import sys
 import weakref
@@ -770,6 +771,23 @@ def test_a_policy_that_selects_nobody_is_noted_with_the_labels_that_exist(labels
     (note,) = World(text).notes()
     assert note.startswith(f"p0.yaml:6:3: spec: selects no endpoint in the namespace {namespace}; {hint}")
     assert World(native("a", "  allow: []")).notes() == []
+
+
+@pytest.mark.parametrize(
+    ("mode", "label", "beside", "is_noted"),
+    [
+        ("audit", "device", "", True),
+        ("audit", "device", native("other", "  allow: []"), False),
+        ("audit", "devcie", native("other", "  allow: []"), True),
+        ("enforce", "device", native("other", "  allow: []"), True),
+    ],
+)
+def test_the_audit_of_init_router_may_wait_once_another_policy_applies(mode, label, beside, is_noted):
+    selector = {"matchExpressions": [{"key": label, "operator": "Exists"}]}
+    spec = {"mode": mode, "endpointSelector": selector, "allow": []}
+    audit = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": "audit"}, "spec": spec}
+    notes = World(f"{json.dumps(audit)}\n---\n{beside}").notes()
+    assert ["selects no endpoint" in note for note in notes] == [True] * is_noted
 
 
 def test_endpoints_keep_their_views_when_the_host_moves():
