@@ -118,6 +118,9 @@ def _losses(results: Results) -> Iterator[Check]:
         lost = sum(load.failed(expected_codes(scenario)) for load in loads)
         if lost:
             yield Check(f"queries that dnsproxy lost or failed in scenario {scenario}", lost, limit=0)
+    paced = (delays for label in (OURS.name, CACHED) for delays in results.delays.get(label, ()))
+    if lost := sum(delays.missing for delays in paced):
+        yield Check("queries that dnsproxy lost at a steady pace", lost, limit=0)
 
 
 def _beside_peers(results: Results) -> Iterator[Aim]:

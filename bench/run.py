@@ -2,7 +2,7 @@
 
     sudo make bench                          everything, in about an hour
     sudo make bench BENCH="--parts exec"     one part, see parts.py
-    .venv/bin/python bench/run.py --scenario a --only dnsproxy,dnsdist
+    .venv/bin/python bench/run.py --scenario a --only dnsproxy,last-release,dnsdist
 
 Needs root, since it makes network namespaces and fills nftables sets; nothing outside of them is touched.
 The exit code is 1 if a part could not be measured, or if a check of goals.py fails. A missed aim is only

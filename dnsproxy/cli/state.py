@@ -196,10 +196,13 @@ def endpoints_add(
         addresses=",".join(others) or None, macs=",".join(macs) or None, labels=",".join(labels) or None,
         seconds=lasting,
     )  # fmt: skip
-    held = (
-        "restricted by its policies" if row["restricted"] else "not restricted: no policy selects its labels"
-    )
-    print(f"{row['endpoint-id']} added, {held}")
+    if row["audited"]:
+        outcome = "not restricted: its policies only audit it"
+    elif row["restricted"]:
+        outcome = "restricted by its policies"
+    else:
+        outcome = "not restricted: no policy selects its labels"
+    print(f"{row['endpoint-id']} added, {outcome}")
 
 
 @endpoints.command("remove")

@@ -158,7 +158,7 @@ def test_a_network_shares_the_sets_and_one_of_its_machines_gets_more_names(host)
     follow(
         host, """rm config/host/*/dyndns.yaml; sed -i '/^listen/s/]/, "10.88.0.1:53"]/' config/host/*.yaml"""
     )
-    start_daemon(host)
+    start_daemon(host, START)
     follow(host, POINT + REFUSE)
 
     save_policy("names", of_network)

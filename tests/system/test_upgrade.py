@@ -224,6 +224,8 @@ def test_an_upgrade_with_short_files_and_the_way_back(box, kind, files):
 
     machine.repeat_init()  # The changelog asks for this step, so the old program meets the new units.
     replace_package(packages.released_deb(LAST_RELEASE), LAST_RELEASE.version)
+    if kind is WithSets:  # The television's endpoint has another name there, so it has to ask again.
+        machine.assert_enforces(SITES[LATER])
     machine.assert_enforces(LISTED, LATER)
     reboot()
 

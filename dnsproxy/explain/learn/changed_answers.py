@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from dnsproxy.explain.learn.learn import Lines
-    from dnsproxy.explain.learn.rows import ChangedAnswer
+    from dnsproxy.explain.learn.rows import ChangedAnswerRow
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.policy import Policy
     from dnsproxy.wire.addresses import Network
@@ -33,7 +33,7 @@ class ChangedAnswers:
     servers: dict[str, list[str]] = field(default_factory=dict)
 
     @classmethod
-    def from_rows(cls, rows: Iterable[ChangedAnswer]) -> ChangedAnswers:
+    def from_rows(cls, rows: Iterable[ChangedAnswerRow]) -> ChangedAnswers:
         """Sort the rows by their kind."""
         found = cls()
         for row in rows:

@@ -1,6 +1,6 @@
 """From the record of an endpoint to learned rules, for `dnsproxy learn` and for a review in the dashboard.
 
-Both callers bring two values. The `AuditRecord` is what the endpoint has done, and the `Situation` is how the
+Both callers bring two values. The `RecordedTraffic` is what the endpoint has done, and the `Situation` is how the
 daemon treats it now. Each row of the record then goes one of three ways:
 
     audited   An audit has seen it, so it can get an entry (learned.py).
@@ -34,17 +34,17 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config
     from dnsproxy.explain.learn.learn import Observation
-    from dnsproxy.explain.learn.rows import ChangedAnswer, RecordRow
+    from dnsproxy.explain.learn.rows import ChangedAnswerRow, RecordRow
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.parsing import ParsedFile
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AuditRecord:
+class RecordedTraffic:
     """What the daemon has recorded of an endpoint."""
 
     rows: Sequence[RecordRow]
-    changed_answers: Sequence[ChangedAnswer] = ()
+    changed_answers: Sequence[ChangedAnswerRow] = ()
     # The names that only a search list has made, each with the name that the program wanted.
     variants: Mapping[str, str] = field(default_factory=dict)
     # If `rows` are only those of one unit, these are all rows of the host. They tell who else uses a name.
@@ -73,7 +73,7 @@ class Situation:
 
 
 def learn_from_rows(
-    record: AuditRecord,
+    record: RecordedTraffic,
     situation: Situation,
     *,
     wildcards: Sequence[str] = (),

@@ -81,7 +81,7 @@ def _read_connection(row: Mapping[str, Any]) -> Observation:
     )
 
 
-class ChangedAnswer(NamedTuple):
+class ChangedAnswerRow(NamedTuple):
     """An answer that an endpoint got in audit mode, and would not get in this form once it is enforced.
 
     If it `is_stripped`, the answers for the name would lose the address. Otherwise the upstream servers would
@@ -94,6 +94,6 @@ class ChangedAnswer(NamedTuple):
     is_stripped: bool
 
     @classmethod
-    def from_json(cls, row: Mapping[str, Any]) -> ChangedAnswer:
+    def from_json(cls, row: Mapping[str, Any]) -> ChangedAnswerRow:
         """Read a row of `/v1/seen/answers`."""
         return cls(row["name"] or "", row["address"], is_stripped=row["change"] == "stripped")

@@ -5,7 +5,7 @@ from helpers.router.home import document
 
 from dnsproxy import config
 from dnsproxy.explain.learn.bare_addresses import HostWatch
-from dnsproxy.explain.learn.from_rows import AuditRecord, Situation, learn_from_rows
+from dnsproxy.explain.learn.from_rows import RecordedTraffic, Situation, learn_from_rows
 from dnsproxy.explain.learn.rows import RecordRow
 from dnsproxy.explain.status.findings import BYPASSED
 from dnsproxy.sources import inputs
@@ -49,7 +49,7 @@ def learn(tmp_path):
         settings.policy.directory.mkdir(exist_ok=True)
         (settings.policy.directory / "all.yaml").write_text(CI + documents)
         table, _ = inputs.load(inputs.policies(settings), settings)
-        record = AuditRecord(
+        record = RecordedTraffic(
             rows=list(map(RecordRow.from_json, rows)), variants=variants or {}, caveat=caveat
         )
         options = {"is_audited": True, "is_timed": False} | options
