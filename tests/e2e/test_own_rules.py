@@ -1,6 +1,7 @@
 """The findings about the user's own rules, and `why`, are compared with what real packets meet."""
 
 import json
+import re
 import select
 import socket
 from contextlib import contextmanager, suppress
@@ -234,6 +235,15 @@ def test_wrong_rules_get_a_finding_whose_fix_works(site, ruleset):
     follow_advice(site)
     assert real_faults(site, ruleset) == set()
     assert findings(site) == []
+
+
+@pytest.mark.parametrize(("versions", "left_open"), [((4,), ["6"]), ((6,), ["4"]), ((4, 6), [])])
+def test_the_lines_for_a_network_say_which_ip_version_they_leave_open(site, versions, left_open):
+    ruleset = next(each for each in WRONG.values() if each.endpoint == "client" and OPEN in each.faults)
+    networks = [each for each in ruleset.client["addresses"] if (6 if ":" in each else 4) in versions]
+    load(site, ruleset._replace(client={"addresses": networks}))
+    (finding,) = alarms(site)
+    assert re.findall(r"this leaves IPv(.) open", finding["fix"]) == left_open
 
 
 @pytest.mark.parametrize("ruleset", cases(WRONG, is_knowable=False))

@@ -1,7 +1,7 @@
 """From the record of an endpoint to learned rules, for `dnsproxy learn` and for a review in the dashboard.
 
-Both callers bring two values. The `RecordedTraffic` is what the endpoint has done, and the `Situation` is how the
-daemon treats it now. Each row of the record then goes one of three ways:
+Both callers bring two values. The `RecordedTraffic` is what the endpoint has done, and the `Situation` is how
+the daemon treats it now. Each row of the record then goes one of three ways:
 
     audited   An audit has seen it, so it can get an entry (learned.py).
     refused   It was seen only outside of the audit, so it is only reported.

@@ -110,7 +110,6 @@ class MissingRule(Explanation):
     """
 
     proposal: Proposal
-    place: str
 
     @classmethod
     def of(cls, answer: str, proposal: Proposal, facts: Facts, remark: str = "") -> MissingRule:
@@ -119,7 +118,7 @@ class MissingRule(Explanation):
         The `remark` is only for the advice, whereas that of the proposal is also saved beside the entry.
         """
         explanation = cls(answer, homes.as_advice(_with_remark(proposal, remark), facts.home, facts.place))
-        explanation.proposal, explanation.place = proposal, facts.place
+        explanation.proposal = proposal
         return explanation
 
 

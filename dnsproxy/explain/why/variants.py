@@ -10,7 +10,7 @@ import asyncio
 import re
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.explain.entries.proposal import is_only_looked_up
+from dnsproxy.explain.entries.proposal import is_only_looked_up, is_reverse
 from dnsproxy.explain.why.asking import ask_as
 from dnsproxy.explain.why.evidence import Evidence
 from dnsproxy.explain.why.refusals import RECENT, plain, refusals_of
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 LATEST: Final = 2_000  # names that are searched; a whole month of audit would delay answers by 0.2 seconds
 AT_ONCE: Final = 50  # lookups of our own
 PATIENCE: Final = 3.0  # seconds for all of them
+_REVERSE_HANDICAP: Final = 300.0  # seconds by which a refused reverse lookup counts as older
 
 _match_service = re.compile(r"[^.]+\.(?P<namespace>[^.]+)\.svc\.").match  # SERVICE.NAMESPACE.svc.DOMAIN
 
@@ -72,7 +73,8 @@ def names_with_private_address(state: Daemon, key: str) -> set[bytes]:
 
 def wanted_refusals(state: Daemon, key: str) -> list[Refusal]:
     """Return the refusals of an endpoint, the last one first, with the wanted names in place of variants."""
-    refusals, wanted = refusals_of(state, key), wanted_names(state, key)
+    refusals = sorted(refusals_of(state, key), key=_time_for_order, reverse=True)
+    wanted = wanted_names(state, key)
     if not wanted:
         return refusals
     view = state.plan.places[key].view
@@ -87,6 +89,12 @@ def wanted_refusals(state: Daemon, key: str) -> list[Refusal]:
         if origin is not None and not view.verdict(origin.name).allowed:
             found.setdefault(id(origin), origin)
     return list(found.values())
+
+
+def _time_for_order(refusal: Refusal) -> float:
+    # A user who tests with `ping` causes reverse lookups, which must not hide what has failed just before.
+    is_incidental = isinstance(refusal, SeenName) and is_reverse(plain(refusal.name))
+    return refusal.last - _REVERSE_HANDICAP if is_incidental else refusal.last
 
 
 def variant_lines(state: Daemon, key: str, name: bytes) -> Iterator[Evidence]:
