@@ -168,7 +168,14 @@ def suffer_outages(host):
         load_rules(edit)
         wait_for(lambda code=code: code in host.findings(), code, 60)
         assert not all(host.reaches(LISTED, MATCHED))
-        assert_alerts(host, "DnsproxyFinding")
+        if code == "rules-block-dns":
+            # These rules drop the daemon's own queries too. It is not ready once it has sent one in vain, so
+            # have it send one now instead of whenever a renewal is due.
+            host.sh(f"dnsproxy why unasked{MATCHED}", code=1)
+            wait_for(lambda: "no-upstream" in host.findings(), "the silent server", 60)
+            assert_alerts(host, "DnsproxyFinding", "DnsproxyNotReady")
+        else:
+            assert_alerts(host, "DnsproxyFinding")
         host.sh("dnsproxy doctor", code=1)
         load_rules()
         host.await_findings()
