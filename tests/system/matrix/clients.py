@@ -175,6 +175,7 @@ class Client(NamedTuple):
     start: object  # a function of the network and a server's address
     shapes: object = tuple(SHAPES)
     can_search: bool = True
+    follows_targets: bool = False  # It looks up the hosts of SRV records if the answer lacks their addresses.
 
 
 CLIENTS = {
@@ -190,7 +191,9 @@ CLIENTS = {
     "glibc via dnsmasq": Client(partial(stub, glibc, cache=dnsmasq)),
     "musl via dnsmasq": Client(partial(stub, musl, cache=dnsmasq), shapes_of("ip")),
     # These need a process for each lookup, so they get only a few shapes.
-    "HAProxy": Client(haproxy, ["12 A", "3 SRV"], can_search=False),
-    "HAProxy TCP": Client(partial(haproxy, scheme="tcp@", size=65_535), ["30 SRV"], can_search=False),
+    "HAProxy": Client(haproxy, ["12 A", "3 SRV"], can_search=False, follows_targets=True),
+    "HAProxy TCP": Client(
+        partial(haproxy, scheme="tcp@", size=65_535), ["30 SRV"], can_search=False, follows_targets=True
+    ),
     "delv": Client(delv, ["signed chain", "signed NXDOMAIN"], can_search=False),
 }

@@ -156,7 +156,7 @@ class Trial:
     def _ask_when_stale(self, case):
         # Some answers must not be cached. The cache keeps those to queries with AD apart.
         for flags in (RD, RD | AD):
-            if all(_outlasts_its_ttl(case.name, kind, flags) for kind in case.types):
+            if all(_outlasts_its_ttl(name, kind, flags) for name, kind in _questions(case, flags)):
                 self._ask_proxy(case)
                 self.asked_when_stale.append(case)
                 return
@@ -167,6 +167,16 @@ def _queries_so_far():
         connection.request("GET", "/metrics")
         metrics = connection.getresponse().read().decode()
     return sum(map(float, re.findall(r"(?m)^dnsproxy_queries_total\S* (\S+)", metrics)))
+
+
+def _questions(case, flags):
+    """Yield the names and types that the client of a case needs from the proxy."""
+    yield from ((case.name, kind) for kind in case.types)
+    if case.kind == "SRV" and CLIENTS[case.client].follows_targets:
+        # A caching server may have sent these with a TTL of 0, although the SRV records had a second left.
+        reply = query(PROXY, case.name, "SRV", flags=flags, tcp=True, timeout=PATIENCE)
+        targets = {record.target for rrset in reply.answer for record in rrset}
+        yield from ((target, "A") for target in targets - {rrset.name for rrset in reply.additional})
 
 
 def _outlasts_its_ttl(name, kind, flags):
