@@ -5,7 +5,8 @@
     f  known names over TCP           l  latency at a steady pace        s  start and restart
     t  the traffic of real clients    n  a node with 110 clients
 
-The programs of a scenario take turns, each round in another order.
+The programs of a scenario take turns, each round in another order. The last release runs next to this
+checkout, because the machine's speed can change within seconds.
 """
 
 from __future__ import annotations
@@ -97,7 +98,7 @@ class Bench:
         """Return every program with its cache and without, asked for all names once; scenarios share them."""
         if not self._known:
             queries = self.workshop.numbered("n", KNOWN)
-            for one in self.chosen([*FORWARDERS, LAST_RELEASE]):
+            for one in self.chosen([LAST_RELEASE, *FORWARDERS]):
                 for cached in (True, False) if one.caches else (False,):
                     run = Run(one, self.workshop, cached)
                     self.stack.enter_context(started([run]))
@@ -185,7 +186,7 @@ def fresh(bench: Bench) -> None:
     """Scenario b: every answer brings new addresses into a set, of a new process each time."""
     queries, few = bench.workshop.numbered("f", FRESH), bench.workshop.numbered("n", FEW)
     for _ in range(bench.rounds):
-        for one in bench.chosen([*FILLERS, LAST_RELEASE]):
+        for one in bench.chosen([LAST_RELEASE, *FILLERS]):
             run = Run(one, bench.workshop)
             with started([run]):
                 prime(run, few)
@@ -196,7 +197,7 @@ def fresh(bench: Bench) -> None:
 def rotating(bench: Bench) -> None:
     """Scenario c: fifty names whose answers change every time."""
     demand = Demand((bench.workshop.numbered("p", POOLS),))
-    programs = bench.chosen([*FILLERS, LAST_RELEASE])
+    programs = bench.chosen([LAST_RELEASE, *FILLERS])
     entries = [Entry(one.name, Run(one, bench.workshop, delay=0), demand) for one in programs]
     with started(entry.run for entry in entries):
         for entry in entries:
