@@ -9,6 +9,7 @@ zone files (RFC 1035 section 5.1).
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 
 MAX_NAME = 255  # octets on the wire, RFC 1035 section 2.3.4
 MAX_LABEL = 63
@@ -121,3 +122,16 @@ def _byte_text(byte: int) -> str:
     if byte in _PLAIN:
         return chr(byte)
     return f"\\{chr(byte)}" if 0x21 <= byte <= 0x7E else f"\\{byte:03d}"
+
+
+def reversed_address(name: bytes) -> bytes | None:
+    """Return the packed address that a wire name in lower case stands for in a reverse lookup, or None."""
+    if not name.endswith(b"\x04arpa\x00"):
+        return None
+    with suppress(ValueError):
+        _, zone, *digits = reversed(labels(name))
+        if zone == b"in-addr" and len(digits) == 4:
+            return bytes(map(int, digits))
+        if zone == b"ip6" and len(digits) == 32:
+            return bytes.fromhex(b"".join(digits).decode())
+    return None

@@ -56,7 +56,7 @@ update A 198.51.100.16""",
     "corp.test": "wiki.eu A 198.51.100.42\nnas A 198.51.100.43",
     "lan": "",
     "eu": "",
-    "100.51.198.in-addr.arpa": "41 PTR www.search.test.",
+    "100.51.198.in-addr.arpa": "49 PTR www.search.test.",
 }
 ALLOW = ["*.open.test:443/TCP", "{name: lookup.shut.test, ports: []}"]
 POLICY = """apiVersion: dnsproxy/v1
@@ -734,11 +734,13 @@ def test_why_client_proposes_a_short_name_with_its_first_search_domain(who):
 
 def test_a_reverse_lookup_is_proposed_without_a_port(who):
     who.reset("enforce")
-    assert not resolves(who, "198.51.100.41")
+    assert not resolves(
+        who, "198.51.100.49"
+    )  # No name has led it there, so this is not the lookup of a ping.
     explained = last_refusal(who)
-    assert explained["entry"] == '{name: "41.100.51.198.in-addr.arpa", ports: []}'
+    assert explained["entry"] == '{name: "49.100.51.198.in-addr.arpa", ports: []}'
     who.paste(explained["advice"])
-    assert resolves(who, "198.51.100.41")
+    assert resolves(who, "198.51.100.49")
     assert (last_refusal(who)["fine"], last_refusal(who)["entry"]) == (True, None)
 
 

@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import re
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.explain.entries.proposal import is_only_looked_up, is_reverse
+from dnsproxy.explain.entries.proposal import is_only_looked_up
 from dnsproxy.explain.why.asking import ask_as
 from dnsproxy.explain.why.evidence import Evidence
 from dnsproxy.explain.why.refusals import RECENT, plain, refusals_of
 from dnsproxy.proxy.own_lookups.warmup import address_of
 from dnsproxy.proxy.records.seen_entries import SeenName
-from dnsproxy.wire import search_list
+from dnsproxy.wire import names, search_list
 from dnsproxy.wire.names import ROOT
 
 if TYPE_CHECKING:
@@ -24,12 +25,13 @@ if TYPE_CHECKING:
 
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.explain.why.refusals import Refusal
+    from dnsproxy.namemanager.plan import Place
     from dnsproxy.rules.endpoints import Endpoint
 
 LATEST: Final = 2_000  # names that are searched; a whole month of audit would delay answers by 0.2 seconds
 AT_ONCE: Final = 50  # lookups of our own
 PATIENCE: Final = 3.0  # seconds for all of them
-_REVERSE_HANDICAP: Final = 300.0  # seconds by which a refused reverse lookup counts as older
+_REVERSE_HANDICAP: Final = 300.0  # seconds by which an incidental reverse lookup counts as older
 
 _match_service = re.compile(r"[^.]+\.(?P<namespace>[^.]+)\.svc\.").match  # SERVICE.NAMESPACE.svc.DOMAIN
 
@@ -73,7 +75,8 @@ def names_with_private_address(state: Daemon, key: str) -> set[bytes]:
 
 def wanted_refusals(state: Daemon, key: str) -> list[Refusal]:
     """Return the refusals of an endpoint, the last one first, with the wanted names in place of variants."""
-    refusals = sorted(refusals_of(state, key), key=_time_for_order, reverse=True)
+    place = state.plan.places.get(key)  # The endpoint may have gone during an earlier step.
+    refusals = sorted(refusals_of(state, key), key=partial(_time_for_order, place), reverse=True)
     wanted = wanted_names(state, key)
     if not wanted:
         return refusals
@@ -91,9 +94,14 @@ def wanted_refusals(state: Daemon, key: str) -> list[Refusal]:
     return list(found.values())
 
 
-def _time_for_order(refusal: Refusal) -> float:
-    # A user who tests with `ping` causes reverse lookups, which must not hide what has failed just before.
-    is_incidental = isinstance(refusal, SeenName) and is_reverse(plain(refusal.name))
+def _time_for_order(place: Place | None, refusal: Refusal) -> float:
+    """Return when a refusal counts as made.
+
+    `ping` asks for the name of an address that it has just looked up, and works without it. A user who tests
+    with it must still see what has failed before.
+    """
+    address = names.reversed_address(refusal.name) if isinstance(refusal, SeenName) else None
+    is_incidental = place is not None and address is not None and place.names(address)
     return refusal.last - _REVERSE_HANDICAP if is_incidental else refusal.last
 
 
