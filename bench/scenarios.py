@@ -5,8 +5,8 @@
     f  known names over TCP           l  latency at a steady pace        s  start and restart
     t  the traffic of real clients    n  a node with 110 clients
 
-The programs of a scenario take turns, each round in another order. The last release runs next to this
-checkout, because the machine's speed can change within seconds.
+The programs of a scenario take turns, each round in another order. The last release stands beside this
+checkout in the list, because the machine's speed can change within seconds.
 """
 
 from __future__ import annotations

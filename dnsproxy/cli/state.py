@@ -196,10 +196,12 @@ def endpoints_add(
         addresses=",".join(others) or None, macs=",".join(macs) or None, labels=",".join(labels) or None,
         seconds=lasting,
     )  # fmt: skip
-    if row["audited"]:
-        outcome = "not restricted: its policies only audit it"
-    elif row["restricted"]:
+    if row["restricted"] and not row["audited"]:
         outcome = "restricted by its policies"
+    elif row["has-policy"] and row["audited"]:
+        outcome = "not restricted: its policies only audit it"
+    elif row["has-policy"]:
+        outcome = "not restricted: its policies do not limit it to a list"
     else:
         outcome = "not restricted: no policy selects its labels"
     print(f"{row['endpoint-id']} added, {outcome}")

@@ -130,8 +130,8 @@ def reversed_address(name: bytes) -> bytes | None:
         return None
     with suppress(ValueError):
         _, zone, *digits = reversed(labels(name))
-        if zone == b"in-addr" and len(digits) == 4:
+        if zone == b"in-addr" and len(digits) == 4 and all(map(bytes.isdigit, digits)):
             return bytes(map(int, digits))
-        if zone == b"ip6" and len(digits) == 32:
+        if zone == b"ip6" and list(map(len, digits)) == [1] * 32:
             return bytes.fromhex(b"".join(digits).decode())
     return None

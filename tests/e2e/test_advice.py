@@ -734,9 +734,8 @@ def test_why_client_proposes_a_short_name_with_its_first_search_domain(who):
 
 def test_a_reverse_lookup_is_proposed_without_a_port(who):
     who.reset("enforce")
-    assert not resolves(
-        who, "198.51.100.49"
-    )  # No name has led it there, so this is not the lookup of a ping.
+    # No name has led it to this address, so this is not the lookup of a ping.
+    assert not resolves(who, "198.51.100.49")
     explained = last_refusal(who)
     assert explained["entry"] == '{name: "49.100.51.198.in-addr.arpa", ports: []}'
     who.paste(explained["advice"])

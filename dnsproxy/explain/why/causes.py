@@ -63,7 +63,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from dnsproxy.cache.stages import Reason
-    from dnsproxy.explain.why.targets import Port, Target
+    from dnsproxy.explain.why.targets import Target
+    from dnsproxy.rules.compiled import Port
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
 

@@ -38,10 +38,18 @@ def dns_facts(state: Daemon, inquiry: Inquiry, private: Sequence[bytes]) -> DnsF
         out_of_reach=bool(grants and private) and all(excluded),
         alias=_denied_alias(state, inquiry),
         unreachable=set(map(version_of, inquiry.addresses)).isdisjoint(inquiry.endpoint.versions),
-        loop=state.exchange.dns_loop,
+        loop=_loop(state, inquiry),
         shortage=query_limits.shortage(state, inquiry.view, inquiry.name, state.clock() - RECENT),
         missed_set=_missed_set(state, inquiry),
     )
+
+
+def _loop(state: Daemon, inquiry: Inquiry) -> tuple[str, str] | None:
+    """Return the DNS loop and its remedy, unless the name has a server that is not in that loop."""
+    looping = state.exchange.flights.looping()
+    if looping and not all(server in looping for server in upstreams_for(state, inquiry)):
+        return None
+    return state.exchange.dns_loop
 
 
 def _answering_servers(state: Daemon, inquiry: Inquiry) -> tuple[str, ...]:

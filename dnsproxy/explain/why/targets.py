@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.rules import containers, icmp
 from dnsproxy.rules.clients import as_text
@@ -12,10 +12,9 @@ from dnsproxy.rules.fields import PROTOCOLS, Check
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
+    from dnsproxy.rules.compiled import Port
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
 
-
-Port: TypeAlias = tuple[int, int]  # (protocol, port)
 
 _match_host_port_protocol = re.compile(r"(\[.+\]|[^/:]+|[0-9a-fA-F:.]+)(?::(\d{1,5})(?:/(\w+))?)?").fullmatch
 _match_protocol_number = re.compile(r"(.+):protocol-(\d{1,3})").fullmatch

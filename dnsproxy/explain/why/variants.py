@@ -74,9 +74,12 @@ def names_with_private_address(state: Daemon, key: str) -> set[bytes]:
 
 
 def wanted_refusals(state: Daemon, key: str) -> list[Refusal]:
-    """Return the refusals of an endpoint, the last one first, with the wanted names in place of variants."""
+    """Return the refusals of an endpoint, the last one first, with the wanted names in place of variants.
+
+    The order is that of `time_for_order`.
+    """
     place = state.plan.places.get(key)  # The endpoint may have gone during an earlier step.
-    refusals = sorted(refusals_of(state, key), key=partial(_time_for_order, place), reverse=True)
+    refusals = sorted(refusals_of(state, key), key=partial(time_for_order, place), reverse=True)
     wanted = wanted_names(state, key)
     if not wanted:
         return refusals
@@ -94,7 +97,7 @@ def wanted_refusals(state: Daemon, key: str) -> list[Refusal]:
     return list(found.values())
 
 
-def _time_for_order(place: Place | None, refusal: Refusal) -> float:
+def time_for_order(place: Place | None, refusal: Refusal) -> float:
     """Return when a refusal counts as made.
 
     `ping` asks for the name of an address that it has just looked up, and works without it. A user who tests

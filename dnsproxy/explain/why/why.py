@@ -77,7 +77,7 @@ from dnsproxy.explain.why.targets import (
     replicas_of,
     where_to_look,
 )
-from dnsproxy.explain.why.variants import names_with_private_address, wanted_refusals
+from dnsproxy.explain.why.variants import names_with_private_address, time_for_order, wanted_refusals
 from dnsproxy.proxy.records.seen_entries import SeenName
 from dnsproxy.rules import containers
 from dnsproxy.util.times import relative
@@ -175,7 +175,7 @@ async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explaine
     last = await _last_refusal(state, who)
     stranger = next(iter(_strangers(state)), None) if who is None else None
     ended = ended_containers.last_refusal(state) if who is None else None
-    known_at = wanted_refusals(state, last[0].key)[0].last if last else -inf
+    known_at = time_for_order(last[0], wanted_refusals(state, last[0].key)[0]) if last else -inf
     stranger_at = stranger.refused_at if stranger else -inf
     if ended and ended.refusal.last > max(known_at, stranger_at):
         return _explained(*ended_containers.explain(state, ended))
@@ -308,7 +308,7 @@ async def _last_refusal(state: Daemon, who: Endpoint | None) -> tuple[Place, Tar
     ]
     if not last:
         return None
-    refusal, place = max(last, key=lambda each: each[0].last)
+    refusal, place = max(last, key=lambda each: time_for_order(each[1], each[0]))
     return place, target_for(state, place, refusal)
 
 

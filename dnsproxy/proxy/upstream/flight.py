@@ -31,9 +31,8 @@ class Flight:
     early_step_at: float = inf  # when to ask the schedule for an early step
     transmissions: list[tuple[Channel, float]] = field(default_factory=list)  # with their times; also repeats
     error_channels: tuple[Channel, ...] = ()  # the channel of each unusable reply
-    is_denied_by_us: bool = (
-        False  # It has come back to us in a DNS loop, so its answer may be our own denial.
-    )
+    # It has come back to us in a DNS loop, so its answer may be our own denial.
+    is_denied_by_us: bool = False
 
     @property
     def has_asked_all(self) -> bool:
