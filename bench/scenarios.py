@@ -5,8 +5,8 @@
     f  known names over TCP           l  latency at a steady pace        s  start and restart
     t  the traffic of real clients    n  a node with 110 clients
 
-The programs of a scenario take turns, each round in another order. The last release stands beside this
-checkout in the list, because the machine's speed can change within seconds.
+The programs of a scenario take turns, each round in another order. The last release takes its turn
+together with this checkout, because the machine's speed can change within seconds.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import time
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import chain
 from statistics import median
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -137,9 +138,13 @@ def started(runs: Iterable[Run]) -> Iterator[None]:
 
 def take_turns(bench: Bench, scenario: str, entries: Sequence[Entry]) -> None:
     """Measure every entry once per round."""
+    by_label: dict[str, list[Entry]] = {}
+    for entry in entries:
+        by_label.setdefault(entry.label.replace(LAST_RELEASE.name, OURS.name), []).append(entry)
+    turns = list(by_label.values())
     for number in range(bench.rounds):
-        first = number % max(len(entries), 1)
-        for entry in (*entries[first:], *entries[:first]):
+        first = number % max(len(turns), 1)
+        for entry in chain(*turns[first:], *turns[:first]):
             note(bench, scenario, entry, ask(entry.run, entry.demand, bench.seconds))
 
 
