@@ -196,15 +196,22 @@ def endpoints_add(
         addresses=",".join(others) or None, macs=",".join(macs) or None, labels=",".join(labels) or None,
         seconds=lasting,
     )  # fmt: skip
-    if row["restricted"] and not row["audited"]:
-        outcome = "restricted by its policies"
-    elif row["has-policy"] and row["audited"]:
-        outcome = "not restricted: its policies only audit it"
-    elif row["has-policy"]:
-        outcome = "not restricted: its policies do not limit it to a list"
-    else:
-        outcome = "not restricted: no policy selects its labels"
-    print(f"{row['endpoint-id']} added, {outcome}")
+    print(f"{row['endpoint-id']} added, {_what_applies(row)}")
+
+
+def _what_applies(endpoint: Row) -> str:
+    """Return whether an endpoint is restricted, and why."""
+    is_restricted = endpoint["restricted"] and not endpoint["audited"]
+    if not endpoint["has-policy"]:
+        outcome = (
+            "denied everything" if is_restricted else "not restricted"
+        )  # by `policy.enforcement: always`
+        return f"{outcome}: no policy selects its labels"
+    if is_restricted:
+        return "restricted by its policies"
+    if endpoint["audited"]:
+        return "not restricted: it is in audit mode"
+    return "not restricted: its policies do not limit it to a list"
 
 
 @endpoints.command("remove")
