@@ -109,3 +109,17 @@ async def test_variants_do_not_hide_the_refusals_of_a_container_that_has_ended()
     world.enforce(without_container)
     lines = evidence_lines(await why(world.state, container.key))
     assert [line.split()[1] for line in lines if line.startswith("refused")] == ["a.example.net,"]
+
+
+async def test_a_ping_does_not_hide_the_refusal_of_a_container_that_has_ended():
+    world = world_with(CLIENT + native("ci"))
+    without_container = world.force
+    container = Endpoint("docker", "job", {"dnsproxy.allow": ""}, (), source="docker")
+    world.enforce(replace(world.force, endpoints=world.endpoints.beside([container])))
+    for text in "a.example.net", "34.216.184.93.in-addr.arpa":
+        name = names.from_text(text)
+        world.now += 1
+        world.exchange.seen.query(container.key, name, world.view().verdict(name), world.now)
+    world.enforce(without_container)
+    for text in "", container.key:
+        assert (await why(world.state, text)).answer.startswith("a.example.net ")

@@ -120,3 +120,18 @@ def test_any_text_is_a_name_or_a_value_error_with_its_text(text):
 )  # fmt: skip
 def test_a_name_of_a_local_network_is_not_public(name, public):
     assert names.is_public(names.from_text(name)) is public
+
+
+@pytest.mark.parametrize(
+    ("name", "address"),
+    [
+        ("4.3.2.1.in-addr.arpa", bytes([1, 2, 3, 4])),
+        (f"1.{'0.' * 31}ip6.arpa", bytes(15) + b"\1"),
+        ("1_0.3.2.1.in-addr.arpa", None),
+        ("256.3.2.1.in-addr.arpa", None),
+        ("3.2.1.in-addr.arpa", None),
+        (f"111.{'0.' * 31}ip6.arpa", None),
+    ],
+)
+def test_only_a_whole_reverse_name_has_an_address(name, address):
+    assert names.reversed_address(names.from_text(name)) == address

@@ -47,7 +47,8 @@ def dns_facts(state: Daemon, inquiry: Inquiry, private: Sequence[bytes]) -> DnsF
 def _loop(state: Daemon, inquiry: Inquiry) -> tuple[str, str] | None:
     """Return the DNS loop and its remedy, unless the name has a server that is not in that loop."""
     looping = state.exchange.flights.looping()
-    if looping and not all(server in looping for server in upstreams_for(state, inquiry)):
+    asks_only_looping = not inquiry.answering_server and set(upstreams_for(state, inquiry)) <= set(looping)
+    if looping and not asks_only_looping:
         return None
     return state.exchange.dns_loop
 

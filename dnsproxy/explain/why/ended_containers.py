@@ -6,7 +6,7 @@ They have no endpoint any more, but their workload keeps their labels and their 
 
 from __future__ import annotations
 
-from functools import lru_cache
+from functools import lru_cache, partial
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -25,6 +25,7 @@ from dnsproxy.explain.why.refusals import (
     refusals_of,
     target_of,
 )
+from dnsproxy.explain.why.variants import time_for_order
 from dnsproxy.proxy.records.seen_entries import SeenName
 from dnsproxy.rules import containers
 from dnsproxy.rules.compiled import Destination, Flow, decide
@@ -52,6 +53,7 @@ class Ended(NamedTuple):
 
 def last_refusal(state: Daemon, target: Target | None = None, name: str = "") -> Ended | None:
     """Return the last refusal of the container with a `name`, or else a recent one of any."""
+    refused_at = partial(time_for_order, None)
     found = []
     for key, workload in state.exchange.seen.workloads.known.items():
         # Skip containers that are still there, and Compose services, whose key is not that of a container.
@@ -62,10 +64,10 @@ def last_refusal(state: Daemon, target: Target | None = None, name: str = "") ->
         if not name and workload.left_at < state.clock() - RECENT:
             continue
         if refusals := [each for each in refusals_of(state, key) if target is None or is_about(each, target)]:
-            found.append((workload, refusals))
+            found.append((workload, sorted(refusals, key=refused_at, reverse=True)))
     if not found:
         return None
-    workload, refusals = max(found, key=lambda pair: pair[1][0].last)  # The newest refusal is first.
+    workload, refusals = max(found, key=lambda pair: refused_at(pair[1][0]))
     endpoint = _stand_in(workload.endpoint, tuple(workload.labels.items()), tuple(workload.inherited.items()))
     return Ended(endpoint, _without_variants(refusals)[0])
 

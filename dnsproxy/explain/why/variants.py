@@ -74,10 +74,7 @@ def names_with_private_address(state: Daemon, key: str) -> set[bytes]:
 
 
 def wanted_refusals(state: Daemon, key: str) -> list[Refusal]:
-    """Return the refusals of an endpoint, the last one first, with the wanted names in place of variants.
-
-    The order is that of `time_for_order`.
-    """
+    """Return an endpoint's refusals, the last by `time_for_order` first, with wanted names for variants."""
     place = state.plan.places.get(key)  # The endpoint may have gone during an earlier step.
     refusals = sorted(refusals_of(state, key), key=partial(time_for_order, place), reverse=True)
     wanted = wanted_names(state, key)
@@ -101,10 +98,11 @@ def time_for_order(place: Place | None, refusal: Refusal) -> float:
     """Return when a refusal counts as made.
 
     `ping` asks for the name of an address that it has just looked up, and works without it. A user who tests
-    with it must still see what has failed before.
+    with it must still see what has failed before. An endpoint that has gone has no `place` that knows its
+    addresses, so all its reverse lookups count as such.
     """
     address = names.reversed_address(refusal.name) if isinstance(refusal, SeenName) else None
-    is_incidental = place is not None and address is not None and place.names(address)
+    is_incidental = address is not None and (place is None or place.names(address))
     return refusal.last - _REVERSE_HANDICAP if is_incidental else refusal.last
 
 

@@ -175,20 +175,21 @@ async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explaine
     last = await _last_refusal(state, who)
     stranger = next(iter(_strangers(state)), None) if who is None else None
     ended = ended_containers.last_refusal(state) if who is None else None
-    known_at = time_for_order(last[0], wanted_refusals(state, last[0].key)[0]) if last else -inf
+    known_at = time_for_order(*last) if last else -inf
     stranger_at = stranger.refused_at if stranger else -inf
-    if ended and ended.refusal.last > max(known_at, stranger_at):
+    if ended and time_for_order(None, ended.refusal) > max(known_at, stranger_at):
         return _explained(*ended_containers.explain(state, ended))
     if stranger and stranger_at > known_at:
         told = Evidence("refused", f"{plain(stranger.name)}, {relative(state.clock() - stranger_at)}")
-        return _explained(explain(_unknown(state, addresses.to_text(stranger.source))), [told])
+        return _explained(_explain_stranger(state, stranger), [told])
     if last is None:
         whom = "anybody" if who is None else who.key
         advice = "dnsproxy status   # if something fails all the same"
         nothing = Explanation(f"nothing was refused to {whom} in the last week", advice, fine=True)
         return _explained((caveat_of(state, who) if who else None) or nothing)
-    explanation, evidence = await diagnose(state, *last)
-    key = last[0].key
+    place, refusal = last
+    explanation, evidence = await diagnose(state, place, target_for(state, place, refusal))
+    key = place.key
     return _explained(explanation, [*evidence, *refusal_evidence(state, key, wanted_refusals(state, key))])
 
 
@@ -238,6 +239,17 @@ def _as_service(state: Daemon, who: Endpoint, target: Target) -> Target:
     services = f"{short}.{who.namespace}.{suffix}", f"{short}.{suffix}"
     refused = {plain(each.name): each.name for each in state.exchange.seen.names(who.key)}
     return next((target._replace(name=refused[name]) for name in services if name in refused), target)
+
+
+def _explain_stranger(state: Daemon, stranger: Stranger) -> Explanation:
+    address = addresses.to_text(stranger.source)
+    if not stranger.is_awaited:
+        return explain(_unknown(state, address))
+    return Explanation(
+        f"{address} is not identified yet, so its queries are refused: the proxy waits for its MAC address, "
+        "or for the engine to report its container",
+        "dnsproxy status   # shows whether the engine answers",
+    )
 
 
 def _unknown(state: Daemon, client: str) -> Facts:
@@ -299,17 +311,14 @@ async def _places(state: Daemon) -> AsyncIterator[Place]:
         await asyncio.sleep(0)
 
 
-async def _last_refusal(state: Daemon, who: Endpoint | None) -> tuple[Place, Target] | None:
-    """Return the last refusal of one endpoint, or of all, as a target."""
+async def _last_refusal(state: Daemon, who: Endpoint | None) -> tuple[Place, Refusal] | None:
+    """Return the last refusal of one endpoint, or of all."""
     last = [
-        (refusals[0], place)
+        (place, refusals[0])
         async for place in _places(state)
         if who in (None, place.view.endpoint) and (refusals := wanted_refusals(state, place.key))
     ]
-    if not last:
-        return None
-    refusal, place = max(last, key=lambda each: time_for_order(each[1], each[0]))
-    return place, target_for(state, place, refusal)
+    return max(last, key=lambda each: time_for_order(*each), default=None)
 
 
 def target_for(state: Daemon, place: Place, refusal: Refusal) -> Target:
@@ -346,8 +355,8 @@ async def _explain_for_most_concerned(state: Daemon, target: Target) -> Explaine
         fine.append((explanation, evidence))
     for stranger in _strangers(state):
         if stranger.name == target.name:
-            facts = _unknown(state, addresses.to_text(stranger.source))
-            return _explained(explain(facts), (Evidence("also", each.answer) for each, _ in fine))
+            explanation = _explain_stranger(state, stranger)
+            return _explained(explanation, (Evidence("also", each.answer) for each, _ in fine))
     (explanation, evidence), *others = fine
     return _explained(explanation, [*evidence, *(Evidence("also", each.answer) for each, _ in others)])
 
