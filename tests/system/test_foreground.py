@@ -1,4 +1,4 @@
-"""The sections "Run it in the foreground" and "Add a network" of docs/sets.md, without systemd."""
+"""Machines without systemd: "Run it in the foreground" and "Add a network" of docs/sets.md, and a router."""
 
 import re
 import shutil
@@ -178,6 +178,23 @@ def test_a_network_shares_the_sets_and_one_of_its_machines_gets_more_names(host)
     assert "your firewall rules restrict" in dnsproxy(host, "status")
     mentioned = ["the previous servers are used"]
     assert_ends_well("sets.md", lambda *words: dnsproxy(host, *words), host.log("daemon"), mentioned)
+
+
+def test_a_router_restricts_a_device_without_systemd(host):
+    def laptop_reaches(*targets):
+        return [host.succeeds("ip", "netns", "exec", "laptop", *connect_to(target)) for target in targets]
+
+    add_machines(host)
+    assert '"Without systemd"' in follow(host, ".venv/bin/dnsproxy init router --inside lan0")
+    host.write("/etc/dnsproxy/policies.d/laptop.yaml", f"clients: [10.88.0.5]\nallow: [{LISTED}]\n")
+    assert laptop_reaches(SITES[OTHER]) == [True]
+
+    follow(host, ".venv/bin/dnsproxy firewall close")
+    assert laptop_reaches(SITES[OTHER]) == [False]
+
+    start_daemon(host, ".venv/bin/dnsproxy run")
+    assert laptop_reaches(LISTED, OTHER, SITES[OTHER]) == [True, False, False]
+    assert follow(host, ".venv/bin/dnsproxy status").split()[:2] == ["state", "ENFORCING:"]
 
 
 def test_the_advice_can_be_pasted(host):
