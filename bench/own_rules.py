@@ -51,6 +51,7 @@ def main() -> None:
         site.write(
             document("EgressPolicy", "names", endpointSelector=host, set=list(ALLOWLIST), allow=["a.test"])
         )
+        site.amend(sets={"with_ports": list(ALLOWLIST)})  # The rules of `init sets` read these twins.
         site.start()
         pid = site.admin("GET", "/v1/status")["pid"]
         print("| other rules | `status`, ms | its CPU time, ms | idle, CPU ms a second |\n|---|---|---|---|")
