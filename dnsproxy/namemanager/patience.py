@@ -10,7 +10,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable
+    from collections.abc import Awaitable, Callable
 
     T = TypeVar("T")
 
@@ -21,23 +21,29 @@ _LOOK: Final = 1.0  # seconds between two looks at the progress
 
 async def unless_stuck(sets: object, call: Awaitable[T]) -> T:
     """Wait for a call to `sets`. Raise TimeoutError if it stops making progress."""
-    loop = asyncio.get_running_loop()
     cpu_seconds = getattr(sets, "cpu_seconds", lambda: 0.0)  # Only the real sets have a thread.
-    timer: asyncio.TimerHandle
-
-    # The looks are counted, and not the time. So a late event loop does not blame the kernel either.
-    def look(cpu_before: float, silence: float) -> None:
-        nonlocal timer
-        cpu_now = cpu_seconds()
-        silence = silence + _LOOK if cpu_now == cpu_before else 0.0
-        if silence < CALL_TIMEOUT:
-            timer = loop.call_later(_LOOK, look, cpu_now, silence)
-        elif not limit.expired():
-            limit.reschedule(loop.time())
-
     async with asyncio.timeout(_LONGEST_CALL) as limit:
-        timer = loop.call_later(_LOOK, look, cpu_seconds(), 0.0)
+        watch = _ProgressWatch(cpu_seconds, limit)
         try:
             return await call
         finally:
-            timer.cancel()
+            watch.timer.cancel()
+
+
+class _ProgressWatch:
+    """Ends a time limit early if the CPU time stands still, until its `timer` is cancelled."""
+
+    def __init__(self, cpu_seconds: Callable[[], float], limit: asyncio.Timeout) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._cpu_seconds = cpu_seconds
+        self._limit = limit
+        self.timer = self._loop.call_later(_LOOK, self._look, cpu_seconds(), 0.0)
+
+    def _look(self, cpu_before: float, silence: float) -> None:
+        # The looks are counted, and not the time. So a late event loop does not blame the kernel either.
+        cpu_now = self._cpu_seconds()
+        silence = silence + _LOOK if cpu_now == cpu_before else 0.0
+        if silence < CALL_TIMEOUT:
+            self.timer = self._loop.call_later(_LOOK, self._look, cpu_now, silence)
+        elif not self._limit.expired():
+            self._limit.reschedule(self._loop.time())

@@ -15,7 +15,7 @@ MAC address, so nothing tells them from those of its neighbours, and they pass.
 from __future__ import annotations
 
 from collections import defaultdict
-from functools import cache, cached_property, lru_cache
+from functools import cache, cached_property, partial
 from ipaddress import ip_network
 from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
@@ -54,8 +54,10 @@ class GapFinder:
         covering: Mapping[Network, Endpoint],
     ) -> None:
         self._table, self._policy, self._exposed, self._covering = table, policy, exposed, covering
-        self._owner_of = cache(self._find_owner)
-        self._remote_places = lru_cache(1)(self._find_remote_places)
+        # A cache around a method would be a cycle, which keeps the policy for good: the daemon collects none.
+        self._owner_of = cache(partial(_find_owner, table, covering))
+        self._last_routes: Sequence[tuple[InsideRoute, bytes | None]] = ()
+        self._remote_places: list[_Place] = []  # those of `_last_routes`
 
     def gaps(
         self,
@@ -66,9 +68,10 @@ class GapFinder:
         """Return each gap by its endpoint's key. `suspects` has the addresses of the shared MAC addresses."""
         places = [self._behind_mac(mac, addresses, routes, neighbours) for mac, addresses in suspects.items()]
         # The two addresses of a router belong together if they have the same MAC address.
-        places += self._remote_places(
-            tuple((route, neighbours.get(route.gateway or b"")) for route in routes)
-        )
+        with_macs = tuple((route, neighbours.get(route.gateway or b"")) for route in routes)
+        if with_macs != self._last_routes:
+            self._remote_places, self._last_routes = self._find_remote_places(with_macs), with_macs
+        places += self._remote_places
         gaps = {}
         for place in places:
             for endpoint, clients in place.clients.items():
@@ -195,11 +198,14 @@ class GapFinder:
             version: [each for each in self._exposed if each.versions == (version,)] for version in (4, 6)
         }
 
-    def _find_owner(self, network: Network) -> Endpoint | None:
-        return self._covering.get(network) or owner_of_network(self._table, network)
-
     def _is_weaker(self, other: Endpoint, endpoint: Endpoint) -> bool:
         return allows_more(self._policy.selection(other), self._policy.selection(endpoint))
+
+
+def _find_owner(
+    table: EndpointTable, covering: Mapping[Network, Endpoint], network: Network
+) -> Endpoint | None:
+    return covering.get(network) or owner_of_network(table, network)
 
 
 def _may_be_anywhere(prefix: Network, neighbours: Mapping[bytes, bytes]) -> bool:
