@@ -64,6 +64,13 @@ async def test_a_refusal_without_a_reason_is_tried_once_more():
     assert writer.failing == {SPECS[1]: "lost"}
 
 
+async def test_the_record_of_a_failure_does_not_keep_the_variables_of_its_callers():
+    writer, _, _ = world(FakeSets(trouble=lambda deletes, adds: SetError(Cause.OTHER, "lost", "try again")))
+    await writer.write((), ADDS[:1])
+    error = writer.last_errors[SPECS[0]]
+    assert (str(error), error.cause, error.__traceback__) == ("lost: try again", Cause.OTHER, None)
+
+
 async def test_an_error_of_no_set_in_particular_goes_to_the_caller():
     sets = FakeSets(trouble=lambda deletes, adds: KernelError("no nf_tables"))
     writer, sets, _ = world(sets)
