@@ -203,9 +203,8 @@ def _what_applies(endpoint: Row) -> str:
     """Return whether an endpoint is restricted, and why."""
     is_restricted = endpoint["restricted"] and not endpoint["audited"]
     if not endpoint["has-policy"]:
-        outcome = (
-            "denied everything" if is_restricted else "not restricted"
-        )  # by `policy.enforcement: always`
+        # Only `policy.enforcement: always` restricts an endpoint that has no policy.
+        outcome = "denied everything" if is_restricted else "not restricted"
         return f"{outcome}: no policy selects its labels"
     if is_restricted:
         return "restricted by its policies"

@@ -54,7 +54,7 @@ class GapFinder:
         covering: Mapping[Network, Endpoint],
     ) -> None:
         self._table, self._policy, self._exposed, self._covering = table, policy, exposed, covering
-        # A cache around a method would be a cycle, which keeps the policy for good: the daemon collects none.
+        # A cache around a method would be a cycle with the policy, and the daemon never collects old cycles.
         self._owner_of = cache(partial(_find_owner, table, covering))
         self._last_routes: Sequence[tuple[InsideRoute, bytes | None]] = ()
         self._remote_places: list[_Place] = []  # those of `_last_routes`

@@ -118,7 +118,7 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
         if who is None and (of_ended := _of_ended_container(state, text, client)):
             return of_ended
     if isinstance(who, str):  # This is an address that no endpoint has.
-        return _explained(explain(_unknown(state, who)))
+        return _explained(_explain_stranger(state, addresses.from_text(who)))
     if client and who is None:
         raise ValueError(no_such_endpoint(state.endpoints(), client))
     if text and who is None:
@@ -181,7 +181,7 @@ async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explaine
         return _explained(*ended_containers.explain(state, ended))
     if stranger and stranger_at > known_at:
         told = Evidence("refused", f"{plain(stranger.name)}, {relative(state.clock() - stranger_at)}")
-        return _explained(_explain_stranger(state, stranger), [told])
+        return _explained(_explain_stranger(state, stranger.source), [told])
     if last is None:
         whom = "anybody" if who is None else who.key
         advice = "dnsproxy status   # if something fails all the same"
@@ -241,14 +241,15 @@ def _as_service(state: Daemon, who: Endpoint, target: Target) -> Target:
     return next((target._replace(name=refused[name]) for name in services if name in refused), target)
 
 
-def _explain_stranger(state: Daemon, stranger: Stranger) -> Explanation:
-    address = addresses.to_text(stranger.source)
-    if not stranger.is_awaited:
+def _explain_stranger(state: Daemon, source: bytes) -> Explanation:
+    """Explain the refusals of a packed address that has no endpoint."""
+    address = addresses.to_text(source)
+    if not any(each.source == source and each.is_awaited for each in _strangers(state)):
         return explain(_unknown(state, address))
     return Explanation(
-        f"{address} is not identified yet, so its queries are refused: the proxy waits for its MAC address, "
-        "or for the engine to report its container",
-        "dnsproxy status   # shows whether the engine answers",
+        f"{address} was refused because it was not identified yet: the proxy was waiting for its MAC "
+        "address, or for the report of its container",
+        "dnsproxy status   # if the client is still refused",
     )
 
 
@@ -355,7 +356,7 @@ async def _explain_for_most_concerned(state: Daemon, target: Target) -> Explaine
         fine.append((explanation, evidence))
     for stranger in _strangers(state):
         if stranger.name == target.name:
-            explanation = _explain_stranger(state, stranger)
+            explanation = _explain_stranger(state, stranger.source)
             return _explained(explanation, (Evidence("also", each.answer) for each, _ in fine))
     (explanation, evidence), *others = fine
     return _explained(explanation, [*evidence, *(Evidence("also", each.answer) for each, _ in others)])
