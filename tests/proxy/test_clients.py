@@ -45,7 +45,7 @@ def test_an_unknown_sender_is_refused_counted_logged_and_listed():
     assert last_outcome(world) == "REFUSED"
     assert world.counted() == {"queries": 2, "strangers": 1, "forwarded": 1}
     assert (world.events[0].client, world.events[0].outcome) == (STRANGER, "denied")
-    assert world.exchange.clients.strangers(since=0) == [(STRANGER, WIRE_NAME, 100.0)]
+    assert world.exchange.clients.strangers(since=0) == [(STRANGER, WIRE_NAME, 100.0, False)]
     assert [client.source for client in world.exchange.clients.of(world.endpoint())] == [CI]
 
 
