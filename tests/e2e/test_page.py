@@ -751,6 +751,9 @@ def test_it_is_accessible(gateway, scheme, width, tmp_path):
         page.keyboard.press("Escape")
         page.get_by_label("Find").fill("test")
         check("askers")
+        # The header scrolls whenever its text has grown since the last refresh.
+        page.locator("header .pinned").evaluate("header => header.style.maxHeight = '20px'")
+        check("meaning")
 
 
 # -- screenshots: `DNSPROXY_SCREENSHOTS=docs make test-release PARTS=deep` writes those of the manual -------
