@@ -350,7 +350,8 @@ def test_init_writes_its_files_and_names_the_section(host, has_systemctl):
 
     said = follow(host, f"PATH=/opt/bin {CLONE}/.venv/bin/python -m dnsproxy init sets")
 
-    assert SECTION in said
+    (section,) = re.findall('see "(.*)" in docs/install.md', said)
+    assert f"### {section}\n" in (TREE / "docs/install.md").read_text()
     assert ("systemctl" in said) == ("learn host --apply" in said) == has_systemctl
     assert host.succeeds("test", "-e", "/etc/systemd/system/dnsproxy.service")
 
