@@ -112,13 +112,17 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
 
     Without a target, or if it is itself a client, the last refusal is explained.
     """
+    # Such a client lies in the network of an endpoint, but was not judged as that endpoint.
+    stranger = _stranger_at(state, client or text)
+    if stranger and stranger.is_awaited:
+        return _explained(_explain_stranger(state, stranger))
     who = read_client(state.endpoints(), client) if client else _client_in(state, text)
     if who is None and not namesakes(state.endpoints(), client or text):
         who = _container_of_service(state, client or text)
         if who is None and (of_ended := _of_ended_container(state, text, client)):
             return of_ended
     if isinstance(who, str):  # This is an address that no endpoint has.
-        return _explained(_explain_stranger(state, addresses.from_text(who)))
+        return _explained(explain(_unknown(state, who)))
     if client and who is None:
         raise ValueError(no_such_endpoint(state.endpoints(), client))
     if text and who is None:
@@ -181,7 +185,7 @@ async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explaine
         return _explained(*ended_containers.explain(state, ended))
     if stranger and stranger_at > known_at:
         told = Evidence("refused", f"{plain(stranger.name)}, {relative(state.clock() - stranger_at)}")
-        return _explained(_explain_stranger(state, stranger.source), [told])
+        return _explained(_explain_stranger(state, stranger), [told])
     if last is None:
         whom = "anybody" if who is None else who.key
         advice = "dnsproxy status   # if something fails all the same"
@@ -241,10 +245,9 @@ def _as_service(state: Daemon, who: Endpoint, target: Target) -> Target:
     return next((target._replace(name=refused[name]) for name in services if name in refused), target)
 
 
-def _explain_stranger(state: Daemon, source: bytes) -> Explanation:
-    """Explain the refusals of a packed address that has no endpoint."""
-    address = addresses.to_text(source)
-    if not any(each.source == source and each.is_awaited for each in _strangers(state)):
+def _explain_stranger(state: Daemon, stranger: Stranger) -> Explanation:
+    address = addresses.to_text(stranger.source)
+    if not stranger.is_awaited:
         return explain(_unknown(state, address))
     return Explanation(
         f"{address} was refused because it was not identified yet: the proxy was waiting for its MAC "
@@ -276,8 +279,7 @@ def _client_in(state: Daemon, text: str) -> Endpoint | str | None:
     """
     who = read_client(state.endpoints(), text)
     if isinstance(who, str):
-        address = addresses.from_text(who)
-        return who if any(each.source == address for each in _strangers(state)) else None
+        return who if _stranger_at(state, who) else None
     if (
         who is None
         or text in (who.key, who.name)
@@ -303,6 +305,15 @@ def _container_of_service(state: Daemon, text: str) -> Endpoint | None:
 def _strangers(state: Daemon) -> list[Stranger]:
     """Return the unknown clients whose queries were refused lately, the last one first."""
     return state.exchange.clients.strangers(since=state.clock() - RECENT)
+
+
+def _stranger_at(state: Daemon, text: str) -> Stranger | None:
+    """Return the one of these clients whose address a text is."""
+    try:
+        address = addresses.from_text(text)
+    except ValueError:
+        return None
+    return next((each for each in _strangers(state) if each.source == address), None)
 
 
 async def _places(state: Daemon) -> AsyncIterator[Place]:
@@ -356,7 +367,7 @@ async def _explain_for_most_concerned(state: Daemon, target: Target) -> Explaine
         fine.append((explanation, evidence))
     for stranger in _strangers(state):
         if stranger.name == target.name:
-            explanation = _explain_stranger(state, stranger.source)
+            explanation = _explain_stranger(state, stranger)
             return _explained(explanation, (Evidence("also", each.answer) for each, _ in fine))
     (explanation, evidence), *others = fine
     return _explained(explanation, [*evidence, *(Evidence("also", each.answer) for each, _ in others)])
