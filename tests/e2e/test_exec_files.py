@@ -1,12 +1,8 @@
 """`--write` and `--hide`, as an ordinary user."""
 
-import ensurepip
 import json
 import os
 import shlex
-import shutil
-import zipfile
-from pathlib import Path
 
 import pytest
 from helpers import needs
@@ -15,7 +11,6 @@ from helpers.sandbox.exec_host import COMMIT, Host, Project, ask
 from dnsproxy.demo.lab import Lab, wait_for
 
 pytestmark = pytest.mark.kernel
-NOT_PYENV = shutil.ignore_patterns("versions", "shims", "plugins", ".git", "test")  # The rest is its program.
 
 
 @pytest.fixture(scope="module")
@@ -292,34 +287,23 @@ def test_only_caches_and_temporary_files_can_be_written(host, project, hidden):
     assert project.outside("find ~/.cache ~/.npm -mindepth 1") == ""
 
 
-def test_pip_runs_through_pyenv_and_the_shims_outside_stay(host, project):
-    """After each installation, pyenv writes all its shims again."""
-    needs.programs("pyenv")
-    shutil.copytree(Path(shutil.which("pyenv")).resolve().parents[1], host.home / "pyenv", ignore=NOT_PYENV)
-    wheel = next(Path(ensurepip.__file__).parent.glob("_bundled/pip-*.whl"), None)
-    wheel = wheel or next(Path("/usr/share/python-wheels").glob("pip-*.whl"))  # Debian keeps it there.
-    with zipfile.ZipFile(project.path / "tool-1-py3-none-any.whl", "w") as package:
-        package.writestr("tool.py", "")
-        package.writestr("tool-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: tool\nVersion: 1\n")
-        package.writestr("tool-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
-        package.writestr("tool-1.dist-info/RECORD", "")
-    pip = shlex.join((host.python, f"{wheel}/pip"))
-    setting = "export PYENV_VERSION=3 PATH=~/.pyenv/shims:~/pyenv/libexec:$PATH"
-    project.outside(f"""
-        {setting}; mkdir -p ~/.pyenv/versions/3/bin; cd ~/.pyenv/versions/3/bin
-        printf '#!/bin/sh\\nexec %s "$@"' {shlex.quote(pip)} >pip; chmod +x pip
-        pyenv rehash; cp pip later
+def test_rbenv_makes_and_runs_a_new_shim_and_those_outside_stay(project):
+    """After each installation, rbenv writes all its shims again. So does pyenv, which Debian 12 lacks."""
+    needs.programs("rbenv")
+    project.outside("""
+        mkdir -p ~/.rbenv/versions/3/bin; cd ~/.rbenv/versions/3/bin
+        printf '#!/bin/sh\\necho ran' >tool; chmod +x tool
+        rbenv rehash; cp tool later
     """)
-    done = project.inside("--write .", f"{setting}; pip install -q --no-index --target out tool-1*.whl")
-    assert (done.returncode, done.stderr) == (0, "")
-    assert (project.path / "out/tool.py").exists()
-    assert project.outside("ls -A ~/.pyenv/shims; rm -r ~/.pyenv") == "pip\n"
+    done = project.inside("--write .", "rbenv rehash && RBENV_VERSION=3 ~/.rbenv/shims/later")
+    assert (done.returncode, done.stdout, done.stderr) == (0, "ran\n", "")
+    assert project.outside("ls -A ~/.rbenv/shims; rm -r ~/.rbenv") == "tool\n"
 
 
 @pytest.mark.parametrize(
     ("variable", "shims"),
     [
-        ("", ".rbenv/shims"),
+        ("", ".pyenv/shims"),
         ("", ".asdf/shims"),
         ("ASDF_DATA_DIR=$HOME/data", "data/shims"),
         ("PATH=$HOME/other/shims:$PATH", "other/shims"),
