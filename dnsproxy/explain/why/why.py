@@ -112,7 +112,7 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
 
     Without a target, or if it is itself a client, the last refusal is explained.
     """
-    # Such a client lies in the network of an endpoint, but was not judged as that endpoint.
+    # A client that is not identified yet can lie in the network of an endpoint that has not judged it.
     stranger = _stranger_at(state, client or text)
     if stranger and stranger.is_awaited:
         return _explained(_explain_stranger(state, stranger))
@@ -308,7 +308,7 @@ def _strangers(state: Daemon) -> list[Stranger]:
 
 
 def _stranger_at(state: Daemon, text: str) -> Stranger | None:
-    """Return the one of these clients whose address a text is."""
+    """Return the lately refused unknown client whose address the text is, if there is one."""
     try:
         address = addresses.from_text(text)
     except ValueError:
