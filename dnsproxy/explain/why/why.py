@@ -112,9 +112,10 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
 
     Without a target, or if it is itself a client, the last refusal is explained.
     """
-    # A client that is not identified yet can lie in the network of an endpoint that has not judged it.
+    # This comes first because a client that is not identified yet may lie in the network of an endpoint.
+    # `read_client` would return that endpoint, although its rules have not refused the query.
     stranger = _stranger_at(state, client or text)
-    if stranger and stranger.is_awaited:
+    if stranger and state.exchange.clients.awaits(stranger.source):
         return _explained(_explain_stranger(state, stranger))
     who = read_client(state.endpoints(), client) if client else _client_in(state, text)
     if who is None and not namesakes(state.endpoints(), client or text):
