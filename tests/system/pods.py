@@ -228,9 +228,9 @@ class Traffic:
         steps = {
             "busy": [
                 f"! nc -w 1 {BAD} 80 -e true || echo forbidden",
-                "wget -qO/dev/null good.example || echo lookup",
+                "said=$(wget -qO/dev/null good.example 2>&1) || echo lookup $(date +%T) $said",
             ],
-            "idle": ["wget -qO/dev/null bad.example || echo free"],
+            "idle": ["said=$(wget -qO/dev/null bad.example 2>&1) || echo free $(date +%T) $said"],
         }
         volume = {"name": "log", "hostPath": {"path": "/var/tmp"}}
         mount = {"volumeMounts": [{"name": "log", "mountPath": "/log"}]}
@@ -274,7 +274,9 @@ class Traffic:
         wait_for(lambda: all(path.stat().st_size >= goal for path, goal in goals.items()), "echoes")
         found = set()
         for folder in self.folders:
-            found.update((folder / "errors").read_text().split())
+            for line in (folder / "errors").read_text().splitlines():
+                print(f"{folder}: {line}")  # The report of a failed test needs the time and the cause.
+                found.add(line.split()[0])
             (folder / "errors").write_text("")
         return found
 
