@@ -104,7 +104,9 @@ def machine(box):
     processes, state = box.run("ps", "-eo", "comm").stdout, box.sh(STATE)
     yield box
     wait_for(lambda: box.run("ps", "-eo", "comm").stdout == processes, "the end of the tour's processes", 30)
-    assert box.sh(STATE) == state
+    after = box.sh(STATE)
+    changed_lines = sorted(set(after.splitlines()) ^ set(state.splitlines()))
+    assert after == state, "\n".join(changed_lines)
 
 
 @pytest.fixture
