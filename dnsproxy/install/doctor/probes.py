@@ -237,8 +237,12 @@ def nft(*arguments: str, stdin: str = "") -> str:
 def sandbox_error() -> str:
     """Return the message of `dnsproxy exec` if it cannot run an empty command."""
     command = [sys.executable, "-Pm", "dnsproxy", "exec", "--", sys.executable, "-Sc", ""]
+    # `exec` creates tmux's folder in /tmp to cover it, but `doctor` has to leave the machine unchanged.
+    variables = os.environ | {"TMUX_TMPDIR": os.devnull}
     try:
-        done = subprocess.run(command, input="", capture_output=True, text=True, timeout=60, check=False)
+        done = subprocess.run(
+            command, env=variables, input="", capture_output=True, text=True, timeout=60, check=False
+        )
     except subprocess.TimeoutExpired:
         return "timed out after a minute"
     if done.returncode == 0:

@@ -64,6 +64,16 @@ def test_tmux_starts_its_own_server(host, place):
         assert host.exec("sh", "-c", script).stdout == "inner\n"
 
 
+def test_doctor_leaves_no_folder_for_tmux(host):
+    require("tmux")
+    temporary = host.must("mktemp", "--directory", "--tmpdir=.").strip()
+
+    doctor = host.run("env", f"TMUX_TMPDIR={temporary}", host.python, "-m", "dnsproxy", "doctor")
+
+    assert "`dnsproxy exec` can start a command" in doctor.stdout
+    assert host.must("ls", "-A", temporary) == ""
+
+
 def test_programs_and_the_working_disk_stay_in_run_without_their_sockets(host):
     # The first folder of PATH is a link to a version of a program, as the version manager fnm makes it.
     host.near.run("sh", "-ec", f"""
