@@ -238,6 +238,7 @@ def sandbox_error() -> str:
     """Return the message of `dnsproxy exec` if it cannot run an empty command."""
     command = [sys.executable, "-Pm", "dnsproxy", "exec", "--", sys.executable, "-Sc", ""]
     # `exec` creates tmux's folder in /tmp to cover it, but `doctor` has to leave the machine unchanged.
+    # No folder can be created below /dev/null, and `exec` then skips that step.
     variables = os.environ | {"TMUX_TMPDIR": os.devnull}
     try:
         done = subprocess.run(
