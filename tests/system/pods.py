@@ -227,7 +227,7 @@ class Traffic:
         cluster.box.start("echo", "busybox", "nc", "-ll", "-p", "7", "-e", "cat")
         steps = {
             "busy": [
-                f"! nc -w 1 {BAD} 80 -e true || echo forbidden",
+                f"! nc -w 1 {BAD} 80 -e true || echo forbidden $(date +%T)",
                 "said=$(wget -qO/dev/null good.example 2>&1) || echo lookup $(date +%T) $said",
             ],
             "idle": ["said=$(wget -qO/dev/null bad.example 2>&1) || echo free $(date +%T) $said"],
@@ -255,6 +255,7 @@ class Traffic:
                 )
             )
         self.folders = [node.directory / "var/tmp" for node in cluster.nodes.values()]
+        self._reported_lines = dict.fromkeys(self.folders, 0)
 
     def __enter__(self):
         return self
@@ -274,10 +275,12 @@ class Traffic:
         wait_for(lambda: all(path.stat().st_size >= goal for path, goal in goals.items()), "echoes")
         found = set()
         for folder in self.folders:
-            for line in (folder / "errors").read_text().splitlines():
+            # The pods go on appending, so emptying the file could lose a line.
+            lines = (folder / "errors").read_text().splitlines()
+            for line in lines[self._reported_lines[folder] :]:
                 print(f"{folder}: {line}")  # The report of a failed test needs the time and the cause.
                 found.add(line.split()[0])
-            (folder / "errors").write_text("")
+            self._reported_lines[folder] = len(lines)
         return found
 
 

@@ -8,6 +8,7 @@ import sys
 import termios
 import time
 from contextlib import closing
+from difflib import unified_diff
 from itertools import takewhile
 
 import pytest
@@ -105,8 +106,7 @@ def machine(box):
     yield box
     wait_for(lambda: box.run("ps", "-eo", "comm").stdout == processes, "the end of the tour's processes", 30)
     after = box.sh(STATE)
-    changed_lines = sorted(set(after.splitlines()) ^ set(state.splitlines()))
-    assert after == state, "\n".join(changed_lines)
+    assert after == state, "\n".join(unified_diff(state.splitlines(), after.splitlines(), n=0, lineterm=""))
 
 
 @pytest.fixture
