@@ -156,3 +156,6 @@ def test_everybody_does_not_include_the_internet(network, firewall):
     assert ask(network.world, "a.test", "198.51.100.1", source="93.184.216.1", tcp=True) == "REFUSED"
     assert ask(network.world, "a.test", "198.51.100.1", source="93.184.216.2") == BY_UPSTREAM
     assert ask(network.guest, "a.test", "2a02:2::1", source="2a02:2::12") == BY_UPSTREAM
+    for source in strangers:
+        explanation = network.dnsproxy("why", source, "--config", network.config, check=False).stdout
+        assert "because they come from the internet" in " ".join(explanation.split())

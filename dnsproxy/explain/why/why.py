@@ -112,10 +112,10 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
 
     Without a target, or if it is itself a client, the last refusal is explained.
     """
-    # This comes first because a client that is not identified yet may lie in the network of an endpoint.
-    # `read_client` would return that endpoint, although its rules have not refused the query.
-    stranger = _stranger_at(state, client or text)
-    if stranger and state.exchange.clients.awaits(stranger.source):
+    # This comes first because an outsider, or a client that is not identified yet, may lie in the network of
+    # an endpoint. `read_client` would return that endpoint, although its rules have not refused the query.
+    stranger, clients = _stranger_at(state, client or text), state.exchange.clients
+    if stranger and (clients.is_unidentified(stranger.source) or clients.is_outsider(stranger.source)):
         return _explained(_explain_stranger(state, stranger))
     who = read_client(state.endpoints(), client) if client else _client_in(state, text)
     if who is None and not namesakes(state.endpoints(), client or text):
@@ -248,6 +248,12 @@ def _as_service(state: Daemon, who: Endpoint, target: Target) -> Target:
 
 def _explain_stranger(state: Daemon, stranger: Stranger) -> Explanation:
     address = addresses.to_text(stranger.source)
+    if state.exchange.clients.is_outsider(stranger.source):
+        return Explanation(
+            f"the queries of {address} are refused, because they come from the internet: an endpoint for "
+            "0.0.0.0/0 or ::/0 does not open the proxy to it",
+            "# if this client is yours, list its address or its network in an Endpoint or a short file",
+        )
     if not stranger.is_awaited:
         return explain(_unknown(state, address))
     return Explanation(
