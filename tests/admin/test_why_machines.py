@@ -32,7 +32,7 @@ async def test_a_lookup_for_a_network_is_not_that_of_an_unknown_client():
     # The server of this world has no socket, so a query that is forwarded fails in this way.
     assert "no upstream server can be reached" in found.answer
     assert world.exchange.counts["strangers"] == 0
-    assert world.exchange.clients.strangers(since=0) == []
+    assert world.exchange.clients.last_stranger(lambda _: True, since=0) is None
     assert not world.exchange.clients.heard
 
 

@@ -38,6 +38,13 @@ def last_outcome(world):
 # -- unknown senders --------------------------------------------------------------------------------------
 
 
+def listed_strangers(world):
+    """Return all strangers, the last one first. `append` matches none, so the search goes on."""
+    strangers = []
+    world.exchange.clients.last_stranger(strangers.append, since=0)
+    return strangers
+
+
 def test_an_unknown_sender_is_refused_counted_logged_and_listed():
     world = World()
     world.ask(NAME, source=STRANGER)
@@ -45,7 +52,7 @@ def test_an_unknown_sender_is_refused_counted_logged_and_listed():
     assert last_outcome(world) == "REFUSED"
     assert world.counted() == {"queries": 2, "strangers": 1, "forwarded": 1}
     assert (world.events[0].client, world.events[0].outcome) == (STRANGER, "denied")
-    assert world.exchange.clients.strangers(since=0) == [(STRANGER, WIRE_NAME, 100.0, False)]
+    assert listed_strangers(world) == [(STRANGER, WIRE_NAME, 100.0, False)]
     assert [client.source for client in world.exchange.clients.of(world.endpoint())] == [CI]
 
 
@@ -54,7 +61,7 @@ def test_only_the_last_of_very_many_unknown_senders_are_listed():
     forged = [bytes([10, 99, *divmod(number, 256)]) for number in range(1500)]
     for source in forged[0], *forged[:900], forged[0], *forged[900:]:
         world.ask(NAME, source=source)
-    listed = [stranger.source for stranger in world.exchange.clients.strangers(since=0)]
+    listed = [stranger.source for stranger in listed_strangers(world)]
     assert (len(listed), listed[0]) == (1000, forged[-1])
     assert (forged[0] in listed, forged[1] in listed) == (True, False)
 

@@ -84,7 +84,7 @@ from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses, names, search_list
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable
+    from collections.abc import AsyncIterator, Callable, Iterable
 
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.explain.why.facts import Facts
@@ -112,11 +112,8 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
 
     Without a target, or if it is itself a client, the last refusal is explained.
     """
-    # This comes first because an outsider, or a client that is not identified yet, may lie in the network of
-    # an endpoint. `read_client` would return that endpoint, although its rules have not refused the query.
-    stranger, clients = _stranger_at(state, client or text), state.exchange.clients
-    if stranger and (clients.is_unidentified(stranger.source) or clients.is_outsider(stranger.source)):
-        return _explained(_explain_stranger(state, stranger))
+    if before_rules := _explain_refusal_before_rules(state, text, client):
+        return _explained(before_rules)
     who = read_client(state.endpoints(), client) if client else _client_in(state, text)
     if who is None and not namesakes(state.endpoints(), client or text):
         who = _container_of_service(state, client or text)
@@ -178,7 +175,7 @@ def _of_ended_container(state: Daemon, text: str, client: str) -> Explained | No
 async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explained:
     """Explain the last refusal of an endpoint. With None, unknown clients and ended containers count too."""
     last = await _last_refusal(state, who)
-    stranger = next(iter(_strangers(state)), None) if who is None else None
+    stranger = _last_stranger(state) if who is None else None
     ended = ended_containers.last_refusal(state) if who is None else None
     known_at = time_for_order(*last) if last else -inf
     stranger_at = stranger.refused_at if stranger else -inf
@@ -246,14 +243,36 @@ def _as_service(state: Daemon, who: Endpoint, target: Target) -> Target:
     return next((target._replace(name=refused[name]) for name in services if name in refused), target)
 
 
+def _explain_refusal_before_rules(state: Daemon, text: str, client: str) -> Explanation | None:
+    """Explain a sender that is not identified yet, or is on the internet. Return None for any other.
+
+    It may lie in the network of an endpoint, but the rules of that endpoint have not judged its queries.
+    """
+    try:
+        source = addresses.from_text(client or text)
+    except ValueError:
+        return None
+    clients, stranger = state.exchange.clients, _stranger_at(state, source)
+    if stranger and clients.is_awaited(source):
+        return _explain_stranger(state, stranger)
+    # A public address that is not given as the client, and has not asked, is the target of the question.
+    if (client or stranger) and clients.is_internet_sender(source):
+        return _explain_internet_sender(addresses.to_text(source))
+    return None
+
+
+def _explain_internet_sender(address: str) -> Explanation:
+    return Explanation(
+        f"the queries of {address} are refused, because they come from the internet, or from outside "
+        "firewall.inside: an endpoint for 0.0.0.0/0 or ::/0 does not open the proxy to such senders",
+        "# if this client is yours, add it to `clients` in a policy, or add its interface to firewall.inside",
+    )
+
+
 def _explain_stranger(state: Daemon, stranger: Stranger) -> Explanation:
     address = addresses.to_text(stranger.source)
-    if state.exchange.clients.is_outsider(stranger.source):
-        return Explanation(
-            f"the queries of {address} are refused, because they come from the internet: an endpoint for "
-            "0.0.0.0/0 or ::/0 does not open the proxy to it",
-            "# if this client is yours, list its address or its network in an Endpoint or a short file",
-        )
+    if state.exchange.clients.is_internet_sender(stranger.source):
+        return _explain_internet_sender(address)
     if not stranger.is_awaited:
         return explain(_unknown(state, address))
     return Explanation(
@@ -286,7 +305,7 @@ def _client_in(state: Daemon, text: str) -> Endpoint | str | None:
     """
     who = read_client(state.endpoints(), text)
     if isinstance(who, str):
-        return who if _stranger_at(state, who) else None
+        return who if _stranger_at(state, addresses.from_text(who)) else None
     if (
         who is None
         or text in (who.key, who.name)
@@ -309,18 +328,13 @@ def _container_of_service(state: Daemon, text: str) -> Endpoint | None:
     return None
 
 
-def _strangers(state: Daemon) -> list[Stranger]:
-    """Return the unknown clients whose queries were refused lately, the last one first."""
-    return state.exchange.clients.strangers(since=state.clock() - RECENT)
+def _last_stranger(state: Daemon, matches: Callable[[Stranger], bool] = lambda _: True) -> Stranger | None:
+    """Return the last matching unknown client whose queries were refused lately."""
+    return state.exchange.clients.last_stranger(matches, since=state.clock() - RECENT)
 
 
-def _stranger_at(state: Daemon, text: str) -> Stranger | None:
-    """Return the lately refused unknown client whose address the text is, if there is one."""
-    try:
-        address = addresses.from_text(text)
-    except ValueError:
-        return None
-    return next((each for each in _strangers(state) if each.source == address), None)
+def _stranger_at(state: Daemon, source: bytes) -> Stranger | None:
+    return _last_stranger(state, lambda stranger: stranger.source == source)
 
 
 async def _places(state: Daemon) -> AsyncIterator[Place]:
@@ -372,10 +386,9 @@ async def _explain_for_most_concerned(state: Daemon, target: Target) -> Explaine
         if not explanation.fine:
             return _explained(explanation, [*evidence, *(Evidence("also", each.answer) for each, _ in fine)])
         fine.append((explanation, evidence))
-    for stranger in _strangers(state):
-        if stranger.name == target.name:
-            explanation = _explain_stranger(state, stranger)
-            return _explained(explanation, (Evidence("also", each.answer) for each, _ in fine))
+    if stranger := _last_stranger(state, lambda each: each.name == target.name):
+        explanation = _explain_stranger(state, stranger)
+        return _explained(explanation, (Evidence("also", each.answer) for each, _ in fine))
     (explanation, evidence), *others = fine
     return _explained(explanation, [*evidence, *(Evidence("also", each.answer) for each, _ in others)])
 
