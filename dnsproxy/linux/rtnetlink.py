@@ -43,7 +43,9 @@ _IFLA_IFNAME, _IFLA_LINK, _IFLA_MASTER, _IFLA_LINKINFO = 3, 5, 10, 18
 _IFLA_LINK_NETNSID, _IFLA_TARGET_NETNSID = 37, 46
 _IFLA_INFO_KIND, _IFLA_INFO_SLAVE_KIND = 1, 4
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO, _IFA_FLAGS, _IFA_TARGET_NETNSID = 1, 2, 6, 8, 10
-_NDA_DST, _NDA_LLADDR, _NDA_CACHEINFO = 1, 2, 3
+_NDA_DST, _NDA_LLADDR, _NDA_CACHEINFO, _NDA_FLAGS_EXT = 1, 2, 3, 15
+_NUD_NOARP, _NUD_PERMANENT = 0x40, 0x80
+_NTF_EXT_LEARNED, NTF_ROUTER = 0x10, 0x80
 _RTA_DST, _RTA_SRC, _RTA_IIF, _RTA_OIF, _RTA_GATEWAY, _RTA_PREFSRC, _RTA_MARK = 1, 2, 3, 4, 5, 7, 16
 _RTN_UNICAST, _RTN_LOCAL = 1, 2
 _RT_TABLE_LOCAL, _RTPROT_STATIC, _LOOPBACK_LINK = 255, 4, 1
@@ -88,6 +90,14 @@ class Neighbour(NamedTuple):
     mac: bytes | None  # None if it is unresolved, or belongs to a group or the loopback interface
     state: int  # NUD_*
     age: float  # seconds since the kernel has heard of it
+    flags: int = 0  # NTF_*
+    extended_flags: int = 0  # NTF_EXT_*, such as `managed`; only a program sets these
+
+    @property
+    def is_configured(self) -> bool:
+        """Whether the administrator or a program has set this entry, so that it is not the kernel's own."""
+        is_static = self.state & (_NUD_PERMANENT | _NUD_NOARP)
+        return bool(is_static or self.flags & _NTF_EXT_LEARNED or self.extended_flags)
 
 
 class Route(NamedTuple):
@@ -116,6 +126,13 @@ def neighbours() -> list[Neighbour]:
     with open_netlink() as reader:
         entries = dump(reader, RTM_GETNEIGH, _NDMSG.size)
         return [_parse_neighbour(head, attributes) for head, attributes in entries if head[0] in IP_FAMILIES]
+
+
+def neighbour_at(reader: socket.socket, address: bytes, link: int) -> Neighbour | None:
+    """Return the present entry of a packed address on an interface. `reader` must get no events."""
+    reader.send(netlink.message(neighbour_query(address, link), 1))
+    reply = next(netlink.messages(reader.recv(DATAGRAM)))
+    return neighbour_in(reply) if reply.kind == RTM_NEWNEIGH else None
 
 
 def routes(link: int) -> list[Route]:
@@ -188,6 +205,11 @@ def neighbour_request(address: bytes, link: int, how: int, *, state: int = 0, fl
     """Return the request that sets a neighbour's entry. `how` has the flags of the request (NLM_F_*)."""
     head = _NDMSG.pack(0, link, state, flags)[4:]  # `Request` supplies the first four octets
     return Request(RTM_NEWNEIGH, how, _family(address), head + attribute(_NDA_DST, address))
+
+
+def neighbour_query(address: bytes, link: int) -> Request:
+    """Return the request that reads a neighbour's entry."""
+    return neighbour_request(address, link, 0)._replace(kind=RTM_GETNEIGH)
 
 
 def route_in(message: netlink.Message) -> Route:
@@ -267,12 +289,15 @@ def _parse_address(head: bytes, attributes: dict[int, bytes]) -> Address:
 
 
 def _parse_neighbour(head: bytes, attributes: dict[int, bytes]) -> Neighbour:
-    _, link, state, _ = _NDMSG.unpack(head)
+    _, link, state, flags = _NDMSG.unpack(head)
     mac = attributes.get(_NDA_LLADDR, b"")
     is_machine = any(mac) and not mac[0] & 1  # loopback has zeros, and the lowest bit marks a group
     confirmed, _, updated, _ = _CACHEINFO.unpack(attributes.get(_NDA_CACHEINFO, bytes(_CACHEINFO.size)))
     age = min(confirmed, updated) / 100
-    return Neighbour(attributes[_NDA_DST], link, mac if is_machine else None, state, age)
+    extended_flags = _number(attributes, _NDA_FLAGS_EXT)
+    return Neighbour(
+        attributes[_NDA_DST], link, mac if is_machine else None, state, age, flags, extended_flags
+    )
 
 
 def _parse_route(head: bytes, attributes: dict[int, bytes]) -> Route:

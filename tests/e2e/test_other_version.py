@@ -83,6 +83,27 @@ def test_an_endpoint_with_only_an_ipv6_address_is_restricted_over_ipv4(network):
     assert connects(network.guest, "203.0.113.200")
 
 
+@pytest.mark.parametrize(("listed", "target"), [("10.10.0.11", RED6), ("fd10::11", "203.0.113.200")])
+def test_static_neighbours_stay_and_their_device_is_restricted_in_both_versions(network, listed, target):
+    def static_entries():
+        return sorted(network.router.run("ip", "neighbour", "show", "nud", "permanent").stdout.splitlines())
+
+    network.guest.address("lo", "10.20.0.5/32")
+    network.router.route("10.20.0.0/24", "10.10.0.12")
+    for address, machine in ((listed, network.app), ("10.10.0.12", network.guest)):  # a device and a gateway
+        network.router.batch([f"neighbour replace {address} dev br0 lladdr {mac_of(machine)} nud permanent"])
+    before = static_entries()
+
+    start(network, listed)
+    await_restriction(network, target)
+    for server in (PROXY, "fd10::1"):
+        assert ask(network.app, "a.bad.test", server) == "NXDOMAIN"
+    assert not connects(network.app, RED6)
+    assert not connects(network.app, "203.0.113.200")
+    assert len(before) == 2
+    assert static_entries() == before
+
+
 def test_an_audit_records_the_lookups_over_ipv6(network):
     start(network, "10.10.0.11", policy=POLICY.replace("spec:", "spec:\n  mode: audit"))
     assert ask(network.app, "a.good.test", PROXY) == BY_UPSTREAM

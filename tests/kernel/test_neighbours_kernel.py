@@ -9,6 +9,7 @@ from contextlib import contextmanager
 import pytest
 from helpers import needs
 from helpers.netns import entered, network_namespace
+from helpers.patience import soon
 
 from dnsproxy.demo.lab import wait_until_local
 from dnsproxy.linux.neighbours import Neighbours
@@ -189,4 +190,82 @@ def test_a_machine_that_has_moved_to_another_link_outlasts_its_former_entry():
         table.close()
 
     with cable():
+        asyncio.run(main())
+
+
+def entry_of(where):
+    listing = subprocess.run(["ip", "neigh", "show", where], check=True, capture_output=True, text=True)
+    return listing.stdout.split()
+
+
+@pytest.mark.parametrize("where", ["192.0.2.5", "2001:db8::5"])
+@pytest.mark.parametrize("kind", ["nud permanent", "nud noarp", "nud stale extern_learn"])
+@pytest.mark.parametrize("is_set_later", [False, True], ids=["before the start", "later"])
+def test_an_entry_that_the_kernel_has_not_learned_stays_as_it_is(where, kind, is_set_later):
+    def pin():
+        ip("neigh", "replace", where, "lladdr", MAC, "dev", "near", *kind.split())
+        return entry_of(where)
+
+    async def main():
+        pinned = None if is_set_later else pin()
+        if is_set_later:
+            ip("neigh", "replace", where, "lladdr", MAC, "dev", "near", "nud", "stale")
+        table = Neighbours({}, lambda address: None)
+        table.start()
+        table.search(address(where))
+        pinned = pinned or pin()  # The table has not read this event when it acts next.
+        table.verify(address(where))
+        assert (await asked(table, address(where))).hex(":") == MAC
+        table.verify(address(where))
+        table.catch_up()
+        table.close()
+        assert entry_of(where) == pinned
+
+    with cable():
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize("where", ["192.0.2.5", "2001:db8::5"])
+def test_an_entry_that_the_kernel_keeps_fresh_for_another_program_stays_so(where):
+    add = "ip link add v type veth && ip neigh add 192.0.2.5 dev v managed"
+    needs.command("add a managed neighbour", "unshare", "--net", "sh", "-c", add)
+
+    async def main():
+        table = Neighbours({}, lambda address: None)
+        table.start()
+        await asked(table, address(where))
+        table.verify(address(where))
+        table.close()
+        assert "managed" in entry_of(where)
+
+    with cable():
+        ip("neigh", "replace", where, "dev", "near", "managed")
+        asyncio.run(main())
+
+
+def test_a_router_is_still_one_while_it_is_verified():
+    async def main():
+        table = Neighbours({}, lambda address: None)
+        table.start()
+        table.verify(address("2001:db8::77"))
+        table.close()
+        assert entry_of("2001:db8::77")[-2:] == ["router", "PROBE"]
+
+    with cable():
+        ip("neigh", "replace", "2001:db8::77", "lladdr", MAC, "dev", "near", "nud", "stale", "router")
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize("where", ["192.0.2.5", "2001:db8::5"])
+def test_a_machine_is_found_after_its_entry_has_failed(where):
+    async def main():
+        found = asyncio.Event()
+        table = Neighbours({}, lambda _: None, lambda _address, _mac: found.set())
+        table.start()
+        table.search(address(where))
+        await soon(found.wait())
+        table.close()
+
+    with cable():
+        ip("neigh", "replace", where, "dev", "near", "nud", "failed")
         asyncio.run(main())
