@@ -280,7 +280,8 @@ def sets_in_use(root):
 def test_own_sets_get_lines_instead_of_a_file_and_a_unit(run, tmp_path):
     for command in WITH_OWN_SETS, "sets":
         said = run(command)
-        assert "ip daddr @allowed4 ct label set 53 accept" in said
+        assert "set allowed4_ports { type" in said
+        assert re.findall(r"(?m)^ +chain (\S+)", said) == ["dnsproxy_redirect", "dnsproxy_zone"]
         assert "dnsproxy-rules" not in said
         assert not any(b"allowlist" in content for content in contents(tmp_path).values())
         assert sets_in_use(tmp_path) == (OWN_SETS, OWN_SETS)
@@ -350,12 +351,13 @@ def test_a_finished_installation_gets_no_steps_for_later(run, tmp_path):
 
 
 def test_the_file_of_rules_has_the_lines_that_an_own_table_gets():
-    template = " ".join(setups.fill("dnsproxy-rules.nft", mark=53).split())
+    template = " ".join(setups.fill("dnsproxy-rules.nft", mark=53).replace("counter ", "").split())
     (sets,) = rule_lines.by_table(sets_setup.SETS).values()
-    for_table, rules = rule_lines.for_table(sets, 53).values()
-    for line in *for_table, *rules, *rule_lines.end_of_output("inet")[:-2]:
-        # The file spreads each chain over several lines.
-        for statement in re.split(r"(?<=\{) (?=type)|;", line.partition("#")[0]):
+    for_table, for_dns = rule_lines.for_table(sets, 53).values()
+    advised = *rule_lines.exceptions_of_host("inet"), *rule_lines.judging_by_name([])
+    for line in *for_table, *for_dns, *advised, *block(RESTRICT, "nft").splitlines():
+        # The file spreads each chain over several lines, and has its own names for the base chains.
+        for statement in re.sub(r"^chain \w+ \{|#.*", "", line).split(";"):
             assert statement.strip() in template
 
 
@@ -381,18 +383,18 @@ def test_the_drop_in_of_0_7_0_gets_the_zone_and_the_file_of_rules_stays(run, tmp
     for path in RULES, sets_setup.REDIRECT_DROP_IN:
         write(tmp_path, path, released[path])
     run("sets")
-    assert rule_lines.zone_chain(53) in (tmp_path / sets_setup.REDIRECT_DROP_IN).read_text()
+    assert rule_lines.zone_chain(53, "dns_from_proxy") in (tmp_path / sets_setup.REDIRECT_DROP_IN).read_text()
     assert (tmp_path / RULES).read_text() == released[RULES]
 
 
 @pytest.mark.parametrize("command", ["sets", WITH_OWN_SETS])
 @pytest.mark.parametrize(("error", "is_taken"), [("not supported", False), ("not permitted", True)])
-def test_a_kernel_without_zones_and_labels_gets_neither(run, tmp_path, monkeypatch, command, error, is_taken):
+def test_a_kernel_without_zones_gets_no_rule_for_them(run, tmp_path, monkeypatch, command, error, is_taken):
     refusal = SimpleNamespace(stdout="", stderr=f"Error: Could not process rule: Operation {error}")
     monkeypatch.setattr(sets_setup, "_run_nft", lambda *_: refusal)
     texts = [run(command), *(path.read_text() for path in tmp_path.rglob("*") if path.is_file())]
     rules = re.sub("#.*", "", "\n".join(texts))
-    assert ("zone set" in rules, "ct label" in rules) == (is_taken, is_taken)
+    assert ("zone set" in rules) == is_taken
 
 
 def with_ports(root):

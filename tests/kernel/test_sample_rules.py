@@ -58,14 +58,12 @@ def test_dns_of_the_client_comes_to_the_proxy(net, version, kind):
 
 
 @families
-def test_loading_again_keeps_the_addresses_and_a_closed_address_ends_its_connections(net, version):
+def test_loading_again_keeps_the_addresses_and_an_open_connection_outlasts_empty_sets(net, version):
     change(net, "add", f"addr{version}", SERVER[version])
     load(net)
     with connected(net.ci, SERVER[version]) as stream:
         assert again(stream) == "web"
-        net.router.run("nft", "flush set inet dnsproxy just_loaded")
-        change(net, "delete", f"addr{version}", SERVER[version])
+        net.router.run("nft", "flush", "ruleset")
+        load(net)
         assert ask(net.ci, SERVER[version]) == "refused"
-        stream.settimeout(0.3)  # Its packets are dropped, so no time would be long enough.
-        with pytest.raises(TimeoutError):
-            again(stream)
+        assert again(stream) == "web"

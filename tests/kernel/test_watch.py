@@ -6,8 +6,8 @@ from contextlib import closing, suppress
 from itertools import product
 
 import pytest
-from helpers.guides.sets_guide import RESTRICT, block
 from helpers.router.firewall_world import SERVER, send_igmp_report, world
+from helpers.router.shipped_rules import own_table
 
 from dnsproxy.firewall import rule_lines, watch
 from dnsproxy.firewall.maps import WATCHED
@@ -120,19 +120,17 @@ def test_many_destinations_bring_a_thousand_reports_and_then_a_hundred_a_second(
     assert 1_000 <= reported <= 1_001 + 100 * (time.monotonic() - began)
 
 
-def in_output_chain(lines, family="inet"):
-    rules = "\n".join(['oifname "lo" accept', *lines])
-    chain = f"chain output {{ type filter hook output priority 0\n{rules}\n}}"
-    return f"table {family} mine {{ {rule_lines.JUST_LOADED}; {chain}; }}\n"
+def printed(family):
+    output = ["type filter hook output priority 0", 'oifname "lo" accept']
+    output += [*rule_lines.exceptions_of_host(family), *rule_lines.judging_by_name([])]
+    return f"table {family} mine {{ {rule_lines.chain('output', output)}; }}\n"
 
 
 RESTRICTING = {
     "the file": setups.fill("dnsproxy-rules.nft", mark=MARK),
-    "the guide": in_output_chain(block(RESTRICT, "nft").splitlines()),
-    "printed": in_output_chain(rule_lines.end_of_output("inet")),
-    "printed for two tables": "".join(
-        in_output_chain(rule_lines.end_of_output(family), family) for family in ("ip", "ip6")
-    ),
+    "the guide": own_table(),
+    "printed": printed("inet"),
+    "printed for two tables": printed("ip") + printed("ip6"),
 }
 
 

@@ -39,7 +39,7 @@ def nft(text):
 
 def lines_for_file(fix):
     """Return what the comment of a fix tells the user to add to their file, or ""."""
-    advice = re.search(r"to the table (\w+ \S+), .*: (set just_loaded .*)", fix)
+    advice = re.search(r"to the table (\w+ \S+), .*: (chain dnsproxy_.*)", fix)
     return f"table {advice[1]} {{\n{advice[2]}\n}}\n" if advice else ""
 
 

@@ -31,9 +31,8 @@ class Rules(NamedTuple):
 def own_table():
     """Return a table with the lines that `init sets --set` prints, and those of the guide."""
     (sets,) = rule_lines.by_table(sets_setup.SETS).values()
-    for_table, for_chain = map("\n".join, rule_lines.for_table(sets, 53).values())
-    output = f"type filter hook output priority 0; policy drop;\n{for_chain}\n{block(RESTRICT, 'nft')}"
-    return f"table inet allowlist {{\n{for_table}\nchain output {{\n{output}}}\n}}\n"
+    for_table, _ = map("\n".join, rule_lines.for_table(sets, 53).values())
+    return f"table inet allowlist {{\n{for_table}\n{block(RESTRICT, 'nft')}}}\n"
 
 
 HOST = Rules(FILE, "allowlist")
@@ -59,16 +58,19 @@ class Restricted:
         self.server = site.nsd({"example.com": ZONE})
         site.write(listen=["127.0.0.1:53", "10.1.0.1:53"], cache={"minimum_ttl": 0}, zombies={"grace": 0})
         if "allowed4_ports" in rules.text:
-            site.amend(sets={"with_ports": sorted(sets_setup.SETS)})
+            site.amend(sets={"with_ports": self._named_sets()})
         self.write_policy("kept.example.com", "denied.example.com")
         self.load()
         site.start(patch=sites.QUICK)
+
+    def _named_sets(self):
+        return [f"{version}#inet#{self.rules.table}#allowed{version}" for version in (4, 6)]
 
     def write_policy(self, *entries):
         labels = {"reserved:host": ""} if self.rules.is_host else {"app": "test"}
         spec = {"endpointSelector": {"matchLabels": labels}, "allow": list(entries)}
         if self.rules.table != "dnsproxy":
-            spec["set"] = [f"{version}#inet#{self.rules.table}#allowed{version}" for version in (4, 6)]
+            spec["set"] = self._named_sets()
         head = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": "test"}}
         (self.site.policies / "policy.yaml").write_text(yaml.safe_dump(head | {"spec": spec}))
 
@@ -84,9 +86,6 @@ class Restricted:
 
     def load(self):
         self.site.router.run("nft", "-f", "-", stdin=f"flush ruleset\n{self.text()}")
-
-    def skip_time_after_load(self):
-        self.site.router.run("nft", f"flush set inet {self.rules.table} just_loaded")
 
     def forget_connections(self):
         needs.programs("conntrack")
