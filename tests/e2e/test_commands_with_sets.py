@@ -189,7 +189,7 @@ def test_advice_fills_the_sets(site, policy):
     assert SET in why(site, "new.example.com")["answer"]
     assert "inet mine output refuses it on port 22/tcp" in why(site, "new.example.com:22")["answer"]
     assert f"accept {OLD} in your firewall rules" in why(site, OLD)["advice"]
-    assert "a way around the proxy" in why(site, f"{OLD}:53")["advice"]
+    assert f"/etc/resolv.conf; a rule for {OLD} would open a way around" in why(site, f"{OLD}:53")["advice"]
 
     site.admin("POST", "/v1/policy/draft?endpoint=host&target=page.example.com&advised=true")
     assert works(site, "page")

@@ -14,7 +14,7 @@ from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRIC
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 from helpers.router.firewall_world import control_group
-from helpers.router.home import document
+from helpers.router.home import connects, document
 from helpers.router.sites import stop_server
 
 pytestmark = pytest.mark.kernel
@@ -57,6 +57,8 @@ def load(site, rules):
 def set_up(site, recipe, *listen, guide=GUIDE):
     settings = yaml.safe_load(block("Set up", "yaml", RELEASED))
     settings["listen"] += listen
+    if recipe == CONTAINER:
+        settings["sets"] = {"with_ports": re.findall(r'`"([46]#inet#jobs#\w+)"`', GUIDE.read_text())}
     site.write(block(recipe, "yaml", guide), **settings)
     (site.policies / "endpoints.yaml").unlink()
     load(site, block(recipe, "nft", guide))
@@ -107,6 +109,28 @@ def test_restrict_a_container(site):
     assert [reaches(site.client, each) for each in resolve(site.client, "10.1.0.1", "updates")] == [True] * 2
     assert not resolve(site.client, "10.1.0.1", "other")
     assert not reaches(site.client, "2001:db8:1::11")
+
+    change_policy(
+        site, block(CONTAINER, "yaml").replace("matchName: updates.example.com", "other.example.com:443")
+    )
+    with site.serve(8443):
+        for address in resolve(site.client, "10.1.0.1", "other"):
+            assert [connects(site.client, address, port) for port in (443, 8443)] == [True, False]
+    assert "your firewall rules" in said(site, "status")
+    assert command(site, "status").returncode == 0
+
+
+@pytest.mark.parametrize("listen", [["10.1.0.1:53"], []], ids=["with a listener", "without"])
+def test_a_container_that_asks_another_server_is_sent_to_the_proxy(site, listen):
+    site.nsd({"example.com": ZONE})
+    set_up(site, CONTAINER, *listen)
+    load(site, block(CONTAINER, "nft").replace("jobs0", "client"))
+    site.start()
+    site.await_refusal_log()
+    site.client.run("dig", "+tries=1", "@192.0.2.53", "updates.example.com", check=False)
+    advice = "make 10.1.0.1 its DNS server, as with DHCP or `docker run --dns 10.1.0.1`"
+    wait_for(lambda: advice in said(site, "why", "10.1.0.5"), "the advice")
+    assert ('add "10.1.0.1:53" to `listen`' in said(site, "why", "10.1.0.5")) == (not listen)
 
 
 @both_guides

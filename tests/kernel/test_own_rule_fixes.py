@@ -4,6 +4,7 @@ No packet is sent here. tests/e2e/test_own_rules.py compares such verdicts with 
 """
 
 import asyncio
+import re
 import subprocess
 from ipaddress import ip_address
 from socket import IPPROTO_ICMP, IPPROTO_TCP, IPPROTO_UDP
@@ -531,6 +532,46 @@ def test_a_fix_for_a_network_says_that_it_applies_to_the_endpoints_inside_it(pol
     script = by_hand(SETS, "accept", "forward") + FILL + second_table(hook="forward", policy=policy)
     assert "any other endpoint inside" in Router(script, "network").fault().fix
     assert "any other endpoint inside" not in Router("", "device").fault().fix
+
+
+LAN = ["10.1.0.0/24", "fd00:1::/64"]
+WITHOUT_IPV6 = "ip address delete fd00:1::1/64 dev client"
+SECOND_LINK = "ip link add upper up type veth peer name lower; ip address add 10.2.0.1/24 dev upper"
+BY_LINK, BY_IPV4 = 'iifname "client" oifname != "client"', "ip saddr { 10.1.0.0/24 }"
+BY_ADDRESSES = [BY_IPV4, "ip6 saddr { fd00:1::/64 }"]
+LINKS = {
+    "all is listed": (LAN, "", [BY_LINK]),
+    "the link has no IPv6 yet": (LAN[:1], WITHOUT_IPV6, [BY_LINK]),
+    "its IPv6 is not listed": (LAN[:1], "", [BY_IPV4]),
+    "half of it is listed": (["10.1.0.0/25"], WITHOUT_IPV6, ["ip saddr { 10.1.0.0/25 }"]),
+    "a second network is on it": (LAN, "ip address add 10.9.0.1/24 dev client", BY_ADDRESSES),
+    "a router is behind it": (LAN, "ip route add 10.9.0.0/24 via 10.1.0.2 table 7", BY_ADDRESSES),
+    "a second uplink is behind it": (LAN, "ip route add default via 10.1.0.2 metric 9", BY_ADDRESSES),
+    "a part is elsewhere": (LAN, f"{SECOND_LINK}; ip route add 10.1.0.9 dev upper", [BY_LINK, BY_IPV4]),
+    "a tunnel is down": ([*LAN, "10.7.0.0/24"], "", [BY_LINK, "ip saddr { 10.7.0.0/24 }"]),
+}
+
+
+@pytest.mark.parametrize(("listed", "script", "matches"), LINKS.values(), ids=LINKS)
+def test_advice_matches_an_interface_only_if_all_behind_it_is_listed(monkeypatch, listed, script, matches):
+    for name in "device", "neighbour", "network", "everybody":
+        monkeypatch.delitem(CLIENTS, name)
+    monkeypatch.setitem(CLIENTS, "lan", {"addresses": listed})
+    router = Router(f"{script}\n{by_hand(SETS, 'accept', 'forward')}{FILL}", "lan")
+    fix = router.fault().fix
+    assert re.findall("; ([^;]*) jump ", fix) == matches
+    assert ("this leaves IPv6 open" in fix) == (len(listed) == 1 and BY_LINK not in matches)
+    add_lines(fix)
+    assert router.report().faults == []
+
+
+@pytest.mark.parametrize(("who", "hook"), [("host", "output"), ("network", "forward")])
+def test_the_lines_of_the_advice_change_no_chain_of_the_users(who, hook):
+    router = Router(by_hand(SETS, "accept", hook), who)
+    before = listing()
+    add_lines(router.fault().fix)
+    assert re.sub(r"(?s)\n\tchain dnsproxy_.*?\n\t}\n", "", listing()) == before
+    assert router.report().faults == []
 
 
 def test_firewalld_gets_a_policy_only_for_what_the_sets_still_check():

@@ -10,8 +10,6 @@ from system.systemd import ROOT, TREE
 
 TIME_SERVER, JOB_SERVER = HOME, SITES[LATER]
 TABLE = "table inet filter {\n"
-OUTPUT = "\t\ttype filter hook output priority filter; policy drop;\n"
-TOO_WIDE = "\t\tct state new,established,related accept\n"
 RULESET = f"""\
 flush ruleset
 {TABLE}\
@@ -22,7 +20,8 @@ flush ruleset
 		udp dport 68 accept
 	}}
 	chain output {{
-{OUTPUT}{TOO_WIDE}\
+		type filter hook output priority filter; policy drop;
+		ct state new,established,related accept
 	}}
 }}
 """
@@ -78,7 +77,6 @@ def start_with_own_table(server):
     said = server.step(OWN_TABLE)
     assert "ERROR" not in said
     server.edit("/etc/nftables.conf", TABLE, TABLE + commands_after("Add this to your table", said))
-    server.edit("/etc/nftables.conf", OUTPUT, OUTPUT + commands_after("Add this to its chain", said))
     server.sh("systemctl reload nftables")
     assert not server.succeeds("test", "-e", "/etc/dnsproxy-rules.nft")
     return said
@@ -113,7 +111,8 @@ def test_the_machine_keeps_its_time_its_job_and_its_dns(box, table):
     assert "would be allowed now" not in learned
     (rule,) = re.findall(r"(?m)^# +(ip daddr \S+ tcp dport 7 accept.*\n)", learned)
     if table == "own":
-        server.edit("/etc/nftables.conf", TOO_WIDE, rule + block(RESTRICT, "nft"))
+        server.edit("/etc/nftables.conf", TABLE, TABLE + block(RESTRICT, "nft"))
+        server.edit("/etc/nftables.conf", "# The rules from `learn` go here.\n", rule)
         server.sh("systemctl reload nftables")
     else:
         server.edit("/etc/dnsproxy-rules.nft", "# ip daddr 192.168.1.0/24 accept\n", rule)

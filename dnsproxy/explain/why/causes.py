@@ -30,7 +30,7 @@ import json
 import re
 import shlex
 from dataclasses import replace
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dnsproxy.explain.entries import homes, server_names
@@ -301,13 +301,27 @@ def missing_rule(answer: str, facts: Facts) -> Explanation:
     return Explanation(answer, f"# {proposal.reason}, so find out why the app asks for it")
 
 
+def _advice_to_ask_proxy(facts: Facts) -> str:
+    """Return the advice for a client whose queries to another DNS server the user's rules refuse."""
+    server = facts.proxy_address
+    if not server:
+        step = "make the proxy its DNS server, as with DHCP or `docker run --dns`"
+    elif ip_address(server).is_loopback:
+        step = f"let the program ask the proxy, as with `nameserver {server}` in /etc/resolv.conf"
+    else:
+        step = f"make {server} its DNS server, as with DHCP or `docker run --dns {server}`"
+    if facts.lacks_listener:
+        listener = f"[{server}]:53" if ":" in server else f"{server}:53"
+        step = f'add "{listener}" to `listen` in the settings, restart dnsproxy, and {step}'
+    return f"# {step}; a rule for {facts.address} would open a way around the proxy"
+
+
 def _with_sets(answer: str, proposal: Proposal, facts: Facts) -> Explanation:
     """Return the explanation for a proposal, with what the entry does for the user's own sets."""
     sets = facts.default_sets
     if proposal.is_address and facts.sets_only:
         if facts.port and facts.port[1] == addresses.DNS_PORT:
-            advice = "dnsproxy status   # a rule for this DNS server would open a way around the proxy"
-            return Explanation(answer, advice)
+            return Explanation(answer, _advice_to_ask_proxy(facts))
         advice = f"# only names fill your sets: accept {proposal.subject} in your firewall rules"
         return Explanation(answer, f"{advice}, with `{accepting_rule(proposal.subject, facts.port)}`")
     if proposal.is_address or proposal.ports == ():  # Neither kind of entry fills a set.

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import FAILURES, DnsproxyError
@@ -17,7 +18,9 @@ from dnsproxy.explain.why import judge
 from dnsproxy.explain.why.causes import on_port
 from dnsproxy.explain.why.inquiry import elements_with, upstreams_for
 from dnsproxy.explain.why.surroundings import CONNECTION, QUERIES, Obstacle
+from dnsproxy.linux import rtnetlink
 from dnsproxy.rules import own_sets
+from dnsproxy.wire.addresses import DNS_PORT, from_text, to_text
 
 if TYPE_CHECKING:
     from dnsproxy.errors import Finding
@@ -29,6 +32,8 @@ if TYPE_CHECKING:
 
 def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer: Answer) -> FirewallFacts:
     """Add what the user's rules certainly do, which outweighs what the sets suggest."""
+    if facts.sets_only and inquiry.port and inquiry.port[1] == DNS_PORT:
+        facts = _with_way_to_proxy(state, inquiry, facts)
     is_in_sets = _is_in_sets(state, inquiry, facts)
     # `answer.sets` have the address in the kernel. If we have not put it there, the user has.
     applied = state.plan.kernel.applied
@@ -62,6 +67,20 @@ def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer
     if is_meant_to_pass or facts.free:
         return replace(facts, accepted_on=port)
     return replace(facts, free=f"it is in none of your sets, but your rules accept it {on_port(port)}")
+
+
+def _with_way_to_proxy(state: Daemon, inquiry: Inquiry, facts: FirewallFacts) -> FirewallFacts:
+    """Add the address that the client should have as its DNS server. One with a listener comes first."""
+    if inquiry.endpoint.is_host:
+        nearest = [from_text("127.0.0.1"), from_text("::1")]
+    else:
+        sources = (source for source in inquiry.sources if source and not ip_address(source).is_link_local)
+        nearest = list(filter(None, map(rtnetlink.source_towards, sources)))
+    listeners = {ip_address(each.address).packed for each in state.settings.listen if each.port == DNS_PORT}
+    served = [address for address in nearest if address in listeners or bytes(len(address)) in listeners]
+    if not nearest:  # No route leads to the client.
+        return facts
+    return replace(facts, proxy_address=to_text((served or nearest)[0]), lacks_listener=not served)
 
 
 def _is_in_sets(state: Daemon, inquiry: Inquiry, facts: FirewallFacts) -> bool:
