@@ -18,6 +18,7 @@ from helpers.router.own_rulesets import (
     BASICS,
     BOTH,
     CLOSED,
+    JOBS,
     OPEN,
     QUERIES,
     RIGHT,
@@ -69,7 +70,7 @@ def network():
 def shared_site():
     with network() as site:
         site.write(listen=["127.0.0.1:53", "10.1.0.1:53"], upstream=sites.asking_the_proxy(site))
-        site.amend(sets={"with_ports": list(ALLOWLIST)})
+        site.amend(sets={"with_ports": [*ALLOWLIST, *JOBS]})
         site.start()
         yield site
 

@@ -7,7 +7,7 @@ import yaml
 from helpers.guides.sets_guide import blocks
 from helpers.patience import wait_for
 from helpers.router.restricted_host import ADDRESSES, ALL, SETS, WEB, restricted_host
-from helpers.router.shipped_rules import carries_data
+from helpers.router.shipped_rules import FILE, carries_data
 from releases.scenario import RELEASE_0_13, with_code_of
 
 pytestmark = pytest.mark.kernel
@@ -17,8 +17,8 @@ WITH_PORT = "allow: [one.example.com:443]"
 
 
 @pytest.fixture
-def host():
-    with restricted_host("init sets") as made:
+def host(request):
+    with restricted_host(getattr(request, "param", "init sets")) as made:
         assert made.edit(WITH_PORT) == ""
         made.look_up("one")
         yield made
@@ -146,6 +146,7 @@ def test_beside_a_denied_port_all_advice_has_a_port_or_asks_for_one(host):
     assert (code, "give that entry its ports" in said, "nothing was saved" in said) == (3, True, True), said
 
 
+@pytest.mark.parametrize("host", ["init sets of 0.14.0"], indirect=True)
 def test_the_way_back_to_0_13_0_leaves_no_port_open_that_a_name_has_lost(host, tmp_path):
     site, settings = host.site, yaml.safe_load(host.site.config.read_text())
     del settings["sets"]["with_ports"]
@@ -160,6 +161,18 @@ def test_the_way_back_to_0_13_0_leaves_no_port_open_that_a_name_has_lost(host, t
     assert host.edit("allow: [two.example.com]") == ""
     host.look_up("two")
     assert (host.open_services(ONE), host.open_services(ADDRESSES["two"][0])) == (set(), ALL)
+
+
+@pytest.mark.parametrize("host", ["init sets of 0.14.0"], indirect=True)
+@pytest.mark.parametrize("first", ["", "delete table inet allowlist"], ids=["over them", "in their place"])
+def test_a_connection_outlasts_the_step_from_the_rules_of_0_14_0_and_back(host, first):
+    with host.connection(ONE, 443) as connection:
+        for rules in FILE, host.rules:
+            host.machine.run("nft", "-f", "-", stdin=f"{first}\n{rules}")
+            assert carries_data(*connection)
+            host.await_refill()
+            assert (host.open_services(ONE), host.open_services(ADDRESSES["two"][0])) == (WEB, set())
+            assert host.dnsproxy("status")[0] == 0
 
 
 def test_the_rules_of_the_last_release_work_as_before_until_the_user_switches():

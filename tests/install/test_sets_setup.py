@@ -377,6 +377,18 @@ def test_the_lines_for_a_table_match_only_its_ip_versions(family, matches):
     assert ("ip6 daddr fe80::/10 accept" in rule_lines.redirecting_chain(family, 53)) == ("ip6" in matches)
 
 
+def test_a_second_run_leaves_the_file_of_rules_of_0_14_0_and_its_units_alone(run, tmp_path):
+    run("sets")
+    write(tmp_path, RULES, (RELEASED.parents[1] / "175fbb7d/rules.nft").read_text())
+    before = contents(tmp_path)
+    run("sets")
+    assert contents(tmp_path) == before
+    # The file replaces the chains that the service has loaded only if they have the same names.
+    for name in re.findall(r"chain \w+", (tmp_path / sets_setup.REDIRECT_DROP_IN).read_text()):
+        assert name in (tmp_path / RULES).read_text()
+        assert name in setups.fill("dnsproxy-rules.nft", mark=53)
+
+
 def test_the_drop_in_of_0_7_0_gets_the_zone_and_the_file_of_rules_stays(run, tmp_path):
     released = json.loads((RELEASED.parents[1] / "01cc0189/init.json").read_text())["sets"]
     run("sets")

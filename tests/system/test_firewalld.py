@@ -119,7 +119,7 @@ def leave_to_own_rules(home):
         spec = {"endpointSelector": {"matchLabels": labels}, "set": list(sets), "allow": ["*.good.test"]}
         policies += document("EgressPolicy", name, **spec)
     home.configure(policies, firewall={}, listen=["127.0.0.1:53", f"{PROXY}:53"])
-    home.amend(upstream=asking_the_proxy(home), sets={"with_ports": list(ALLOWLIST)})
+    home.amend(upstream=asking_the_proxy(home), sets={"with_ports": [*ALLOWLIST, *JOBS]})
     (home.policies / "endpoints.yaml").write_text(document("Endpoint", "lan", addresses=["10.10.0.0/24"]))
     home.start()
     return lambda: home.admin("GET", "/v1/status")["findings"]

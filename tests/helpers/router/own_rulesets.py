@@ -65,6 +65,9 @@ FILE = Path(__file__).parents[3] / "dnsproxy/install/files/dnsproxy-rules.nft"
 TEMPLATE = nft(FILE.read_text().replace("$mark", "53"))
 CONTAINERS = nft(sets_guide.block(sets_guide.CONTAINER, "nft").replace("jobs0", "client"))
 SAMPLE = nft(SAMPLE_RULES.read_text().replace("ci-runner", "client"))
+RELEASED = {
+    path.stem: path.read_text() for path in (Path(__file__).parents[2] / "releases/175fbb7d").glob("*.nft")
+}
 
 BASICS = 'ct state established,related accept; oifname "lo" accept; meta l4proto ipv6-icmp accept'
 QUERIES = "meta mark 53 accept"
@@ -196,6 +199,20 @@ RIGHT = {
     ),
     "containers beside firewalld": Ruleset(FIREWALLD + CONTAINERS, endpoint="client", sets=JOBS),
     "the sample for a device": Ruleset(SAMPLE, endpoint="client", sets=(), client=DEVICE),
+    "the template of 0.14.0": Ruleset(nft(RELEASED["rules"]), sets=ALLOWLIST),
+    "the template over that of 0.14.0": Ruleset(nft(RELEASED["rules"]) + TEMPLATE, sets=ALLOWLIST),
+    "a network of 0.14.0": Ruleset(
+        nft(RELEASED["rules"] + RELEASED["network"].replace("lan0", "client")),
+        endpoint="client",
+        sets=ALLOWLIST,
+    ),
+    "containers of 0.14.0": Ruleset(
+        nft(RELEASED["container"].replace("jobs0", "client").replace("inet jobs", "inet filter")),
+        endpoint="client",
+    ),
+    "the sample of 0.14.0": Ruleset(
+        nft(RELEASED["example"].replace("ci-runner", "client")), endpoint="client", sets=(), client=DEVICE
+    ),
 }
 
 WRONG = {

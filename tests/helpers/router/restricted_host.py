@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import socket
+import struct
 import tempfile
 from contextlib import ExitStack, contextmanager
+from itertools import count
 from pathlib import Path
 
 import dns.message
@@ -19,6 +21,7 @@ from helpers.router import sites
 from helpers.router.firewall_world import control_group
 
 TREE = Path(__file__).parents[3]
+RULES_0_14 = TREE / "tests/releases/175fbb7d/rules.nft"
 SETS = sorted(sets_setup.SETS)
 TCP_PORTS, UDP_PORTS = (22, 443, 8000, 8002, 8003), (443, 8000)
 # `two` is inside of the networks 198.51.101.0/24 and 2001:db8:1::1:0/112, and `one` is not.
@@ -27,6 +30,7 @@ ZONE = "\n".join(f"{name} A {four}\n{name} AAAA {six}" for name, (four, six) in 
 # Results of `open_services`: all that the world offers, and port 443 alone.
 ALL = {"22/tcp", "443/tcp", "443/udp", "8000/tcp", "8000/udp", "8002/tcp", "8003/tcp", "ping"}
 WEB = {"443/tcp", "443/udp"}
+_PING_IDS = count(1)
 
 
 def _init(site, *options):
@@ -44,9 +48,8 @@ def _init_sets(site):
 def _own_table(site):
     sets = [text.replace("allowlist", "filter") for text in SETS]
     said, _, settings = _init(site, *(f"--set={text}" for text in sets))
-    for_table, for_chain = (part.partition(":\n")[2] for part in said.split("\n\n") if part.startswith("Add"))
-    output = f"type filter hook output priority 0; policy drop;\n{for_chain}\n{block(RESTRICT, 'nft')}"
-    return f"table inet filter {{\n{for_table}\nchain output {{\n{output}}}\n}}\n", settings, sets
+    (for_table,) = (part.partition(":\n")[2] for part in said.split("\n\n") if part.startswith("Add"))
+    return f"table inet filter {{\n{for_table}\n{block(RESTRICT, 'nft')}}}\n", settings, sets
 
 
 def _sample(_site):
@@ -70,6 +73,7 @@ WAYS = {
     "own table": _own_table,
     "config/host": _sample,
     "init sets of 0.13.0": _release,
+    "init sets of 0.14.0": lambda site: (RULES_0_14.read_text(), *_sample(site)[1:]),
     "pod": _pod,
     "dev container": lambda _: ((TREE / "config/devcontainer/dnsproxy/rules.nft").read_text(), {}, []),
 }
@@ -171,7 +175,8 @@ def pings(machine, address):
     """Tell whether a ping is answered, or is refused by the rules of its sender."""
     # The kernel fills in the checksum only for IPv6, and passes the IP header on only for IPv4.
     is_ipv6 = ":" in address
-    request = bytes.fromhex("8000 0000 0000 0001" if is_ipv6 else "0800 f7fe 0000 0001")
+    number = next(_PING_IDS)  # With the ID of an earlier ping, this one would count as established.
+    request = struct.pack("!BxHHH", 128 if is_ipv6 else 8, 0xF7FE - number, number, 1)
     with _socket_for(machine, address, socket.SOCK_RAW, 58 if is_ipv6 else 1) as sender:
         sender.connect((address, 0))
         try:
