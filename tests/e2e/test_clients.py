@@ -70,6 +70,41 @@ def test_a_machine_that_parts_keeps_the_addresses_that_it_may_still_have(router,
             of_pc.recv(1)
 
 
+# Every load of the chains takes a while, as on a small router.
+SLOW_CHAINS = """
+import asyncio
+from dnsproxy.daemon.firewall.firewall import Plane
+
+async def enforce(self, force, real=Plane.enforce):
+    await asyncio.sleep(0.3)
+    await real(self, force)
+
+Plane.enforce = enforce
+"""
+SECOND_LINKS = {
+    "free": {},
+    "audited": {"second": short("10.2.0.0/24", mode="audit", allow=[])},
+    "block list": {"second": short("10.2.0.0/24", deny=[C])},
+}
+
+
+@pytest.mark.parametrize("version", [4, 6])
+@pytest.mark.parametrize("kind", SECOND_LINKS)
+def test_the_first_connection_after_a_move_from_a_restricted_link_passes(router, tv, kind, version):
+    laptop = document("Endpoint", "laptop", macs=[tv.mac]) if version == 4 else short(tv.mac, deny=[C])
+    first = short("10.1.0.0/24", "fd00:1::/64", allow=[A])
+    for name, text in files(laptop=laptop, first=first, **SECOND_LINKS[kind]).items():
+        (router.policies / name).write_text(text)
+    router.start(patch=SLOW_CHAINS)
+    assert names_of(router, tv, version) == [A]
+    assert not router.connects(tv, version, B)
+
+    tv.link = 2
+    router.place(tv, [version])
+    assert router.answers(tv, version, B)
+    assert router.connects(tv, version, B)
+
+
 def test_why_explains_the_exception_and_its_advice_works(router, tv):
     texts = files(tv=short(tv.mac, allow=[A]), office=short("10.1.0.0/29", allow=[B]))
     router.edit(texts)

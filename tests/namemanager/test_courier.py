@@ -26,6 +26,7 @@ class World:
 
     def __init__(self):
         self.kernel, self.places, self.edition = Kernel(Opened()), {}, 1
+        self.switching = set()
         self.kernel.require([GOOD, BAD])
         self.sets, self.sent, self.waiting = FakeSets(), Sent(), Waiting(self)
         self.writer = SetWriter(self.sets, self.kernel)

@@ -31,7 +31,12 @@ class World:
         self.kernel = Kernel(Opened())
         self.kernel.require([SPEC, OTHER])
         self.plan = SimpleNamespace(
-            kernel=self.kernel, places={}, edition=1, worklist=Worklist(), under_way=Worklist()
+            kernel=self.kernel,
+            places={},
+            edition=1,
+            worklist=Worklist(),
+            under_way=Worklist(),
+            switching=set(),
         )
         self.waiting = Waiting(self.plan, **settings)
         self.sent, self.ends = Sent(), {}
@@ -385,6 +390,23 @@ def test_no_answer_is_lost_and_all_are_counted_whatever_happens(steps):
     for _ in range(100):
         waiting.refuse(world.take(3)[1], "set refused", 1.0)
     assert (len(waiting), waiting._ended, waiting._elements) == (0, 0, 0)
+
+
+def test_the_answers_of_a_switching_endpoint_wait_for_its_chain_and_then_for_their_elements():
+    world = World()
+    world.plan.switching.add("laptop")
+    free, opening, other = world.keep("laptop"), world.keep("laptop", 1), world.keep("other")
+    assert world.waiting.settle(world.take(10)[1], 0.5) == []
+    assert list(world.ends) == [other]
+    free.deadline = 1.0
+    world.plan.edition += 1
+    world.waiting.judge(free, 1.0)
+    world.waiting.expire(1.0, 10)
+    assert list(world.ends) == [other]
+
+    world.waiting.resume({"laptop"}, 2.0)
+    assert world.ends[free] == (b"none", "", 2.0)
+    assert world.take(10) == ([1], [opening])
 
 
 def test_the_wait_for_a_move_is_bounded_and_delays_no_other_endpoint():
