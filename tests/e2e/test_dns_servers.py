@@ -123,13 +123,42 @@ def test_events_and_why_name_the_server(home):
         assert answer in home.dnsproxy("why", f"{server}:53", "-e", "app", "--config", home.config).stdout
 
 
+@pytest.mark.parametrize(
+    ("qtype", "server", "leading_back"),
+    [("A", PROXY, [PROXY, "127.0.0.2"]), ("AAAA", "fd10::1", ["fd10::1", "::1"])],
+)
+def test_only_a_restricted_client_loses_the_addresses_that_lead_back(qtype, server, leading_back):
+    def addresses(machine, name, server):
+        reply = exchange(machine, dns.message.make_query(name, qtype), server)
+        return sorted(record.address for rrset in reply.answer for record in rrset)
+
+    with make_home() as home:
+        records = [f"--host-record=home.example.org,{address}" for address in leading_back]
+        home.dnsmasq(home.world, SPARE, answer=BY_RED, more=records)
+        (home.policies / "house.yaml").write_text("clients: [10.10.0.12, fd10::12]\ndeny: [ads.test]\n")
+        settings = {"listen": ["0.0.0.0:53", "[::]:53"], "upstream": {"servers": [SPARE]}}
+        home.apply(native("app", "*.example.org"), **settings)
+        for _ in ("forwarded", "cached", "ready"):
+            for machine in home.guest, home.pihole:  # One has a block list, and the other no policy.
+                assert addresses(machine, "home.example.org", server) == sorted(leading_back)
+            assert addresses(home.app, "home.example.org", server) == []
+        assert ask(home.guest, "ads.test", server) == "NXDOMAIN"
+        said = home.dnsproxy("why", "home.example.org", "-e", "guest", "--config", home.config, check=False)
+        assert (said.returncode, "stripped" in said.stdout) == (0, False), said.stdout
+
+        home.amend(policy={"strip_private": True})
+        home.admin("POST", "/v1/reload")
+        assert addresses(home.guest, "home.example.org", server) == []
+
+
 def test_a_block_list_needs_the_setting_that_why_names(home):
     with running(home.dnsmasq(home.world, SPARE, answer="127.0.0.2")):
-        home.apply(APP, upstream={"servers": [SPARE]})
+        policy = native("guest", "**.example.org")
+        home.apply(policy, upstream={"servers": [SPARE]})
         assert ask(home.guest, "2.bl.example.org", PROXY) == "NOERROR"
         said = home.dnsproxy("why", "2.bl.example.org", "-e", "guest", "--config", home.config, check=False)
         assert "dns.unfiltered" in said.stdout
-        home.apply(APP, upstream={"servers": [SPARE]}, dns={"unfiltered": ["bl.example.org"]})
+        home.apply(policy, upstream={"servers": [SPARE]}, dns={"unfiltered": ["bl.example.org"]})
         assert ask(home.guest, "2.bl.example.org", PROXY) == "127.0.0.2"
         assert ask(home.guest, "nobl.example.org", PROXY) == "NOERROR"
 

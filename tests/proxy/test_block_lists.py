@@ -57,7 +57,7 @@ def test_resolve_lets_no_other_local_address_pass(address):
         {"resolve": ["*"]},
         {"resolve": ["**.*"]},
         {"allow": ["**.bl.example.org"]},
-        {"deny": ["ads.example.com"]},
+        {"deny": ["ads.example.com"], "strip": True},
     ],
 )
 def test_other_names_lose_the_verdict_and_the_zone_is_noted(entries):

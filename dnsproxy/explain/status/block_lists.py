@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import Finding
+from dnsproxy.rules.destinations import gets_whole_answers
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
@@ -22,6 +23,8 @@ def findings(daemon: Daemon) -> Iterator[Finding]:
         if place is None or daemon.clock() - removed.when > _RECENT:
             continue
         if daemon.plan.force.dns.is_unfiltered(removed.name) or place.view.is_under_resolve(removed.name):
+            continue
+        if gets_whole_answers(daemon.plan.force, place.view.endpoint):
             continue
         message = (
             f"{to_text(removed.address)} was removed from an answer of {zone} for {removed.endpoint}, to "
