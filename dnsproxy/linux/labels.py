@@ -13,9 +13,6 @@ from typing import Final
 OCTETS: Final = 16
 FIELD: Final = (1 << 128) - (1 << 64)  # the upper half, which has the address and its complement
 ANY: Final = 127 << 88  # the bits that all our labels have, since each address begins with 127
-# The rules that we ship for the user's table use two bits of the lower half.
-ADMITTED_BIT: Final = 53  # One of our sets has admitted the connection.
-REFUSED_BIT: Final = 54  # It was refused afterwards, because its address had left the sets.
 MIXED: Final = b"mixed"
 
 _WORD: Final = 0xFFFF_FFFF
@@ -31,11 +28,6 @@ def label_of(address: bytes) -> int:
 def may_be_in(entry: bytes) -> bool:
     """Tell whether an entry of conntrack may have a label. This is much faster than parsing it."""
     return _HEADER in entry
-
-
-def is_admitted(packed_label: bytes) -> bool:
-    """Tell whether a label shows that a set has admitted its connection."""
-    return bool(int.from_bytes(packed_label, sys.byteorder) >> ADMITTED_BIT & 1)
 
 
 def address_in(packed_label: bytes) -> bytes:

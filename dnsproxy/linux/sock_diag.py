@@ -19,6 +19,7 @@ NETLINK_SOCK_DIAG: Final = 4  # linux/netlink.h
 
 # linux/sock_diag.h and linux/inet_diag.h
 _SOCK_DIAG_BY_FAMILY: Final = 20
+_INET_DIAG_MARK: Final = 15  # only with CAP_NET_ADMIN
 _INET_DIAG_CGROUP_ID: Final = 21  # from Linux 5.8 on
 _ALL_STATES, _NO_COOKIE = 0xFFFFFFFF, b"\xff" * 8
 _TCP_LISTEN: Final = 10
@@ -31,6 +32,7 @@ class Owner(NamedTuple):
 
     uid: int
     cgroup: int
+    mark: int = 0  # that the socket gives its packets
 
 
 def owner_of(diag: socket.socket, sent: Direction, interface: int = 0) -> Owner | None:
@@ -68,5 +70,6 @@ def _ask(diag: socket.socket, request: bytes) -> Iterator[Owner]:
                 state, uid, inode = _SOCKET.unpack_from(message.body)
                 # A closed socket has no inode. In place of a missing one, the kernel offers a listener.
                 if inode and state != _TCP_LISTEN:
-                    cgroup = attributes(message.body, _SOCKET.size).get(_INET_DIAG_CGROUP_ID, b"")
-                    yield Owner(uid, int.from_bytes(cgroup, sys.byteorder))
+                    parts = attributes(message.body, _SOCKET.size)
+                    cgroup = int.from_bytes(parts.get(_INET_DIAG_CGROUP_ID, b""), sys.byteorder)
+                    yield Owner(uid, cgroup, int.from_bytes(parts.get(_INET_DIAG_MARK, b""), sys.byteorder))

@@ -13,6 +13,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from dnsproxy.firewall import guard
 from dnsproxy.linux.netlink import attributes, text_of
 from dnsproxy.nftables import nfta, packing
 from dnsproxy.nftables.connection import Connection
@@ -253,6 +254,7 @@ class Ruleset:
                 chain = _base_chain(family, row)
                 # Another instance of dnsproxy has its own clients.
                 is_ours = chain.table == self._ours or is_our_chain(chain.name)
+                is_ours |= chain.name.startswith(guard.CHAIN_PREFIX)  # It refuses no new connection.
                 if chain.hook == packing.HOOKS[hook] and not is_ours and not self.is_dormant(chain.table):
                     yield chain
 
@@ -290,6 +292,8 @@ def _seen_early(packet: Packet, priority: int) -> Packet:
         packet = packet._replace(state=INVALID)
     if priority <= _DNAT_PRIORITY and packet.is_reply and packet.masqueraded:
         packet = packet._replace(target=b"", remote=False)  # It may still have the translated address.
+    if priority < _DNAT_PRIORITY and packet.sent_to_port and packet.hook != "input":
+        packet = packet._replace(port=packet.sent_to_port, target=b"", redirected=False)
     return packet
 
 

@@ -416,6 +416,13 @@ def map_elements(kind: int, wall: Firewall, keys: Iterable[tuple[str, Key]]) -> 
             yield _about(f"an element in map {name} of table", wall.table, kind, where + part, name)
 
 
+def add_keys(table: TableId, name: str, keys: Iterable[bytes]) -> Iterator[Request]:
+    """Yield the requests that add elements without a comment to a set of the ruleset."""
+    where = place(table[1], name)
+    for part in element_lists([_stencil(len(key))[0] + key for key in keys]):
+        yield _about(f"an element in set {name} of table", table, NEW_ELEMENTS, where + part, name)
+
+
 def flush_set(table: TableId, name: str) -> Request:
     """Return the request that deletes all elements of a set."""
     return _about(f"set {name} of table", table, DELETE_ELEMENTS, place(table[1], name), name)

@@ -17,6 +17,7 @@ VERSIONS: Final = {
     "dyndns": 1,
     "endpoint": 1,
     "endpoint-names": 1,
+    "fillers": 1,
     "grant-clients": 1,
     "grant-holders": 1,
     "grants": 1,
@@ -33,6 +34,7 @@ VERSIONS: Final = {
     "source/kubernetes": 1,
     "use": 1,
     "watched": 1,
+    "withdrawn": 1,
     "workload": 1,
 }
 

@@ -99,13 +99,6 @@ def test_cutting_connections_has_to_be_asked_for_and_is_shown(dnsproxy, daemon, 
     assert "CUT" not in out
 
 
-def test_rules_of_the_users_may_let_connections_go_on(dnsproxy, daemon):
-    daemon.says("GET /v1/status", {"state": "sets only"})
-    daemon.says("DELETE /v1/lookups", {"pairs": 1})
-    out = dnsproxy("cache", "clean", "-f", "--cut-connections")[1]
-    assert "established connections\nbefore they check the sets, those stay open" in out
-
-
 def test_nothing_to_forget_is_no_question(dnsproxy, daemon):
     daemon.says("GET /v1/status", {"state": "enforcing"})
     daemon.says("DELETE /v1/lookups", [])

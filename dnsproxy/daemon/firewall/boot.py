@@ -290,8 +290,8 @@ def _switch_off_script(config: Config) -> str:
     family, name = config.sets.table
     # Without our firewall, `sets.table` may have the user's rules. So may its namesake of another family.
     is_ours = config.firewall.governs or name == "dnsproxy"
-    pattern = f"({family}|bridge) {name}(-gate-.*)?" if is_ours else f"({family}|bridge) {name}-gate-.*"
-    return script.replace("dnsproxy(-gate-.*)?", pattern)
+    pattern = f"({family}|bridge) {name}(-gate-.*|-ended){'?' if is_ours else ''}"
+    return script.replace("dnsproxy(-gate-.*|-ended)?", pattern)
 
 
 def save_users(config: Config) -> None:

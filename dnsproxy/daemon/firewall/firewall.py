@@ -35,6 +35,7 @@ from dnsproxy.firewall.settings import Settings
 from dnsproxy.linux import cgroups, host, interfaces, version
 from dnsproxy.linux.interfaces import numbers, problems
 from dnsproxy.nftables import nflog
+from dnsproxy.nftables.guard import NftGuard
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
 from dnsproxy.observe.losses import Arrivals
@@ -566,6 +567,7 @@ async def _remove(table: TableId, *, with_unused_sets: bool) -> bool:
         if with_unused_sets:
             await in_kernel.remove_unused_sets()
         await _free_units(sets, table)
+        await NftGuard(sets, table).remove()
         return found
     finally:
         await sets.close()

@@ -4,7 +4,7 @@
 mkdir -p /var/lib/dnsproxy-boot && touch /var/lib/dnsproxy-boot/switched-off
 rm -f /var/lib/dnsproxy-boot/*.nft
 systemctl stop --job-mode=ignore-dependencies 'dnsproxy.s*'
-nft list tables | grep -E ' dnsproxy(-gate-.*)?$' | while read -r table; do nft "delete $table"; done
+nft list tables | grep -E ' dnsproxy(-gate-.*|-ended)?$' | while read -r table; do nft "delete $table"; done
 if test -e /etc/systemd/system/dnsproxy-rules.service; then   # after `init sets`
   systemctl stop dnsproxy-rules
   nft 'add table inet allowlist; delete table inet allowlist'
@@ -14,7 +14,7 @@ if test -e /etc/resolv.conf.before-dnsproxy && grep -qx 'nameserver 127.0.0.1' /
   systemctl try-restart systemd-resolved || true
 fi
 resolvectl flush-caches || true
-if ! tables=$(nft list tables) || echo "$tables" | grep -E ' dnsproxy(-gate-.*)?$'; then
+if ! tables=$(nft list tables) || echo "$tables" | grep -E ' dnsproxy(-gate-.*|-ended)?$'; then
   echo 'The rules of dnsproxy could not be removed. Run this script as root, and see the errors above.'
   exit 1
 fi

@@ -49,4 +49,4 @@ def test_the_saved_script_has_the_commands_of_the_manual_for_our_tables(
     assert [table for table in tables if re.search(pattern, f"table {table}")] == deleted
     page = (Path(__file__).parents[3] / "docs/troubleshooting.md").read_text()
     commands = page.partition("# Switch off without Python")[2].split("```")[1].removeprefix("sh")
-    assert commands.replace(" dnsproxy(-gate-.*)?$", pattern) in script
+    assert commands.replace(" dnsproxy(-gate-.*|-ended)?$", pattern) in script

@@ -190,6 +190,7 @@ class World(Core):
             domains=domains,
             served=["127.0.0.1:53"],
             reloader=self.files,
+            ender=None,
             user_rules=UserRuleReports(
                 self.files.config, self.plan, self.sets, refused, None, has_firewall=False
             ),

@@ -16,7 +16,12 @@ from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 
 KEPT, DENIED, DENIED6, MOVED = "198.51.100.1", "198.51.100.2", "2001:db8:1::2", "198.51.100.3"
-ZONE = f"kept 1 A {KEPT}\ndenied A {DENIED}\ndenied AAAA {DENIED6}"
+ZONE = f"""kept 1 A {KEPT}
+denied A {DENIED}
+denied AAAA {DENIED6}
+twin A {DENIED}
+brief 1 A {MOVED}
+routed A 198.51.100.4"""
 FILE = setups.fill("dnsproxy-rules.nft", mark=53)
 TCP_CLOSE = 7
 CONFIG = Path(__file__).parents[3] / "config"
@@ -52,23 +57,24 @@ SIDECARS = {
 class Restricted:
     """The router or its client, under some rules."""
 
-    def __init__(self, site, rules, listener):
+    def __init__(self, site, rules, listener, patch="", **settings):
         self.site, self.rules, self._listener = site, rules, listener
         self.machine = site.router if rules.is_host else site.client
         self.server = site.nsd({"example.com": ZONE})
         site.write(listen=["127.0.0.1:53", "10.1.0.1:53"], cache={"minimum_ttl": 0}, zombies={"grace": 0})
+        site.amend(**settings)
         if "allowed4_ports" in rules.text:
             site.amend(sets={"with_ports": self._named_sets()})
         self.write_policy("kept.example.com", "denied.example.com")
         self.load()
-        site.start(patch=sites.QUICK)
+        site.start(patch=f"{sites.QUICK}\n{patch}")
 
     def _named_sets(self):
         return [f"{version}#inet#{self.rules.table}#allowed{version}" for version in (4, 6)]
 
-    def write_policy(self, *entries):
+    def write_policy(self, *entries, **further):
         labels = {"reserved:host": ""} if self.rules.is_host else {"app": "test"}
-        spec = {"endpointSelector": {"matchLabels": labels}, "allow": list(entries)}
+        spec = {"endpointSelector": {"matchLabels": labels}, "allow": list(entries), **further}
         if self.rules.table != "dnsproxy":
             spec["set"] = self._named_sets()
         head = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": "test"}}
@@ -110,10 +116,10 @@ class Restricted:
 
 
 @contextmanager
-def restricted(rules):
+def restricted(rules, **options):
     with sites.site() as site, site.serve() as listener:
         listener.settimeout(PATIENCE)
-        yield Restricted(site, rules, listener)
+        yield Restricted(site, rules, listener, **options)
 
 
 def carries_data(near, far):

@@ -1,0 +1,211 @@
+"""Ends the connections to withdrawn addresses, unless the user's rules would admit them anyway.
+
+Nearly every firewall begins with `ct state established accept`, so it judges a connection only once. When a
+name loses its permission, we therefore ask the rules again, in a *review*:
+
+    1. find the withdrawn addresses (withdrawals.py), and the connections that they concern (losses.py)
+    2. work out whether the rules would admit each of these as a new connection (verdicts.py)
+    3. put those that they would refuse into the guard, so that no server reopens them (firewall/guard.py)
+    4. delete their conntrack entries, so that the rules judge the client's next packet
+
+For example, example.com is removed during a download, and a tunnel to the same address has a rule of its own.
+The download ends, and the tunnel goes on. The address stays withdrawn while the tunnel lasts, and each load
+of the rules causes another review. So the tunnel ends when the user removes its rule.
+
+docs/design/ending.md has the reasons.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, TypeVar, cast
+
+import structlog
+
+from dnsproxy.daemon.ending import stored
+from dnsproxy.daemon.ending.ended import EndedFlows, guarded_packets
+from dnsproxy.daemon.ending.losses import Losses
+from dnsproxy.daemon.ending.withdrawals import Withdrawals
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.firewall.guard import key_of
+from dnsproxy.firewall.maps import GUARD_SECONDS
+from dnsproxy.linux import flows
+from dnsproxy.nftables.guard import NftGuard
+from dnsproxy.util.stored import skipping_unreadable
+from dnsproxy.util.waiting import first
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Generator, Iterable
+    from contextlib import AbstractContextManager
+
+    from dnsproxy.daemon.ending.losses import Rulings, Suspect
+    from dnsproxy.linux.flows import Tracked
+    from dnsproxy.namemanager.elements import TableId
+    from dnsproxy.namemanager.manager import NameManager
+    from dnsproxy.namemanager.plan import Plan
+    from dnsproxy.nftables.sets import NftSets
+    from dnsproxy.state.journal import Stored
+    from dnsproxy.state.keeper import Keeper
+
+_T = TypeVar("_T")
+
+PERIOD: Final = GUARD_SECONDS / 2  # seconds between two reviews while an address is withdrawn
+SETTLE: Final = 0.3  # seconds after a change of the rules, in which a script may load the rest
+RESTS: Final = 4  # the rest before the review of a further load, in times of the last review
+STEP: Final = 0.002  # seconds of work before queries have their turn
+
+log = structlog.get_logger("dnsproxy")
+
+
+class ConnectionEnder:
+    """The task that reviews the connections to withdrawn addresses, and keeps the guard."""
+
+    def __init__(self, plan: Plan, manager: NameManager, keeper: Keeper | None, own_table: TableId) -> None:
+        self.withdrawals = Withdrawals(plan)
+        self._plan = plan
+        self._manager = manager
+        self._keeper = keeper
+        self._sets = cast("NftSets", manager.writer.sets)
+        self._guard = NftGuard(self._sets, own_table)
+        self._losses = Losses()
+        self._ended = EndedFlows()
+
+    def cutting(self, keys: Iterable[str], matches: Callable[[bytes], bool]) -> AbstractContextManager[None]:
+        """Wrap the removal of some names from some endpoints, so that their connections end afterwards."""
+        return self.withdrawals.cutting(keys, matches)
+
+    def restore(self, state: Stored) -> None:
+        """Go on where the last process has stopped. Call this after the caches and claims are restored."""
+        former_fillers = []
+        with skipping_unreadable(stored.FILLERS):
+            former_fillers = stored.unpack_fillers(state.memo.get(stored.FILLERS, b"[]"))
+        self._losses, self._ended = Losses(), EndedFlows()
+        if stored.WITHDRAWN in state.memo:
+            with skipping_unreadable(stored.WITHDRAWN):
+                self._losses, ended = stored.unpack_withdrawn(state.memo[stored.WITHDRAWN])
+                self._ended.update(ended)
+        self.withdrawals.restore(state, former_fillers)
+
+    async def run(self) -> None:
+        """Review the connections whenever their verdicts can have changed, until this is cancelled."""
+        rules_changed, guard_changed = self._sets.watch_rules(), self._sets.watch_table(self._guard.table)
+        # A saved ruleset can bring a withdrawn element back, which admits connections until the repair.
+        self._manager.rejudge.on_set_for_all = rules_changed.set
+        await self._manager.ready.wait()
+        while True:
+            began = time.monotonic()
+            rules_changed.clear()
+            guard_changed.clear()
+            await self._review()
+
+            if self._losses:
+                # Some programs change their rules all the time, so the reviews of loads have to rest.
+                rested_at = time.monotonic() + min(RESTS * (time.monotonic() - began), PERIOD)
+                load = _after(rules_changed, not_before=rested_at)
+                await first(self.withdrawals.has_news.wait(), load, asyncio.sleep(PERIOD))
+            else:
+                await first(self.withdrawals.has_news.wait(), guard_changed.wait())
+
+    async def _review(self) -> None:
+        await _in_steps(self._losses.add(self.withdrawals.take()))
+        try:
+            if self._plan.force.switched_off or not self._losses:
+                await self._guard.replace([])
+                return
+            # The client's next packet has to find the sets without the address. The manager reports errors.
+            with suppress(DnsproxyError, OSError):
+                await self._manager.in_force()
+            await self._end_connections()
+        finally:
+            await self._store()
+
+    async def _end_connections(self) -> None:
+        """Restore the guard for the connections that have ended earlier, and then end the present ones."""
+        earlier = await self._earlier_suspects()
+        rulings, _ = await self._judge(earlier)
+        guarded = [suspect.flow for suspect, ruling in rulings if not ruling.is_admitted]
+        guard_error = await _error_of(self._guard.replace(list(guarded_packets(guarded))))
+
+        entries = await self._entries()
+        present = await _in_steps(self._losses.suspects(self._plan, entries))
+        rulings, read_sets = await self._judge(present)
+        ending = self._losses.choose_ending(rulings, read_sets, self.withdrawals.fillers())
+        # While the guard was missing, a server may have opened an entry with its next packet.
+        replies = {flow.reply for flow in guarded}
+        reopened = [flow for flow in entries if flow.original in replies]
+        self._ended.age({key_of(flow.original) for flow in entries}, time.time())
+
+        further = self._ended.note(ending, time.time())
+        guard_error = await _error_of(self._guard.add(list(guarded_packets(further)))) or guard_error
+        await asyncio.to_thread(flows.delete, [entries[flow] for flow in (*ending, *reopened)])
+        write = log.info if ending else log.debug
+        write("reviewed the connections to withdrawn addresses", ended=len(ending), judged=len(present))
+        # During a take-over, the shared sets keep the addresses, so further connections may still come.
+        if self._manager.sharing.collects:
+            self._losses.keep_only([*earlier, *present])
+        if guard_error is not None:  # The entries had to go all the same.
+            raise guard_error
+
+    async def _earlier_suspects(self) -> list[Suspect]:
+        """Return the ended connections that may still send, and forget those that are permitted again."""
+        self._ended.age(await self._guard.stopped_keys(), time.time())
+        suspects = await _in_steps(self._losses.suspects(self._plan, list(self._ended)))
+        self._ended = EndedFlows({suspect.flow: self._ended[suspect.flow] for suspect in suspects})
+        return suspects
+
+    async def _entries(self) -> dict[Tracked, flows.EntryId]:
+        """Return the live connections from or to the withdrawn addresses."""
+        addresses = {*self._losses, *(flow.reply.source for flow in self._ended)}
+        try:
+            return await asyncio.to_thread(lambda: dict(flows.live_with(addresses)))
+        except DnsproxyError:
+            if await self._sets.count_rules():
+                raise
+            return {}  # No rule uses the sets, so a kernel without conntrack is no fault.
+
+    async def _judge(self, suspects: list[Suspect]) -> Rulings:
+        if not suspects:
+            return [], set()
+        from dnsproxy.daemon.ending import verdicts  # noqa: PLC0415 - it loads the evaluator
+
+        return await asyncio.to_thread(verdicts.judge, suspects)
+
+    async def _store(self) -> None:
+        if self._keeper is None:
+            return
+        values = {
+            stored.FILLERS: stored.pack_fillers(self.withdrawals.fillers().values()),
+            stored.WITHDRAWN: stored.pack_withdrawn(self._losses, self._ended),
+        }
+        for key, value in values.items():
+            if value != self._keeper.recall(key):
+                await self._keeper.remember_with_batch(key, value)
+
+
+async def _error_of(change: Awaitable[None]) -> DnsproxyError | None:
+    try:
+        await change
+    except DnsproxyError as error:
+        return error
+    return None
+
+
+async def _after(event: asyncio.Event, *, not_before: float) -> None:
+    """Wait for an event, and then for things to settle."""
+    await event.wait()
+    await asyncio.sleep(max(SETTLE, not_before - time.monotonic()))
+
+
+async def _in_steps(steps: Generator[None, None, _T]) -> _T:
+    """Run a generator to its end, and let queries pass meanwhile."""
+    pause_at = time.monotonic() + STEP
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return cast("_T", end.value)
+        if time.monotonic() >= pause_at:
+            await asyncio.sleep(0)
+            pause_at = time.monotonic() + STEP
