@@ -161,5 +161,15 @@ def test_the_host_and_its_network_reach_only_the_sets(site, rules):
         ]
 
 
+def test_a_chain_that_drops_the_rest_needs_only_the_lines_for_dns_and_the_jump(site):
+    by_name = block(RESTRICT, "nft").partition("chain dnsproxy_output")[0]
+    strict = DEBIAN.replace("ct state new,established", "ct state established")
+    own_rules = in_chain("output", f"{FOR_DNS}\njump dnsproxy_by_name")
+    load(site, strict + in_table(f"{FOR_TABLE}\n{by_name}") + own_rules, [KEPT, KEPT6])
+    with site.router.call(lambda: socket.create_server(("127.0.0.1", 53))):
+        assert connects(site.router, DENIED, 53), "the query is redirected to the proxy"
+    assert [connects(site.router, each) for each in (KEPT, DENIED)] == [True, False]
+
+
 def test_a_host_and_a_network_take_few_lines():
     assert len(OWN_NETWORK.splitlines()) <= 45
