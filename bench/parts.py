@@ -26,6 +26,7 @@ PARTS = {  # the name of the script and of its section -> its arguments
     "shared_address": (),
     "firewall": (),
     "own_rules": (),
+    "ending": (),
     "blocklist": (),
     "notes": (),
     "renewal": (),
