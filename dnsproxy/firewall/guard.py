@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from dnsproxy.namemanager.elements import TableId
 
 CHAIN_PREFIX: Final = "dnsproxy-ended-"
+TABLE_SUFFIX: Final = "-ended"
 _STOP: Final = f"{CHAIN_PREFIX}stop"
 _LOOK_UP: Final = f"{CHAIN_PREFIX}flows"
 _PRIORITY: Final = -150  # after conntrack, and before DNAT changes the addresses that its entries have
@@ -31,7 +32,7 @@ _PRIORITY: Final = -150  # after conntrack, and before DNAT changes the addresse
 
 def table_beside(own_table: TableId) -> TableId:
     """Return the guard of the daemon that has its sets in a table."""
-    return "inet", f"{own_table[1]}-ended"
+    return "inet", own_table[1] + TABLE_SUFFIX
 
 
 def chains() -> dict[str, Chain]:

@@ -22,7 +22,7 @@ _SOCK_DIAG_BY_FAMILY: Final = 20
 _INET_DIAG_MARK: Final = 15  # only with CAP_NET_ADMIN
 _INET_DIAG_CGROUP_ID: Final = 21  # from Linux 5.8 on
 _ALL_STATES, _NO_COOKIE = 0xFFFFFFFF, b"\xff" * 8
-_TCP_LISTEN: Final = 10
+_TCP_ESTABLISHED, _TCP_LISTEN = 1, 10  # A connected UDP socket has the first state too.
 _REQUEST: Final = Struct("=IHH8x BBxxI 2s2s16s16sI8s")  # nlmsghdr, inet_diag_req_v2 with inet_diag_sockid
 _SOCKET: Final = Struct("=xB62xII")  # of inet_diag_msg: the state, the user and the inode
 
@@ -33,6 +33,7 @@ class Owner(NamedTuple):
     uid: int
     cgroup: int
     mark: int = 0  # that the socket gives its packets
+    is_connected: bool = False
 
 
 def owner_of(diag: socket.socket, sent: Direction, interface: int = 0) -> Owner | None:
@@ -72,4 +73,5 @@ def _ask(diag: socket.socket, request: bytes) -> Iterator[Owner]:
                 if inode and state != _TCP_LISTEN:
                     parts = attributes(message.body, _SOCKET.size)
                     cgroup = int.from_bytes(parts.get(_INET_DIAG_CGROUP_ID, b""), sys.byteorder)
-                    yield Owner(uid, cgroup, int.from_bytes(parts.get(_INET_DIAG_MARK, b""), sys.byteorder))
+                    mark = int.from_bytes(parts.get(_INET_DIAG_MARK, b""), sys.byteorder)
+                    yield Owner(uid, cgroup, mark, is_connected=state == _TCP_ESTABLISHED)

@@ -21,13 +21,11 @@ class Rejudge(asyncio.Event):
         self._keys: frozenset[str] | None = frozenset()
         # This is called with the former and the new rules whenever the kernel has got other chains.
         self.on_switch: Callable[[InForce, InForce], None] = lambda _before, _after: None
-        self.on_set_for_all: Callable[[], None] = lambda: None  # This is called after a full repair.
 
     def set(self) -> None:
         """Have the connections of all endpoints judged again."""
         self._keys = None
         super().set()
-        self.on_set_for_all()
 
     def set_for(self, keys: Iterable[str]) -> None:
         """Have the connections of some endpoints judged again."""

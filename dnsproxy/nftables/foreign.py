@@ -225,11 +225,7 @@ class Ruleset:
         for chain in self._base_chains(packet.version, packet.hook):
             if chain.is_nat:
                 continue
-            seen = packet
-            # A chain that comes before DNAT sees the original port, and an address that we do not know.
-            if packet.sent_to_port and packet.hook != "input" and chain.priority < _DNAT_PRIORITY:
-                seen = packet._replace(port=packet.sent_to_port, target=b"", redirected=False)
-            outcomes[str(chain)] = self.outcome(chain, seen)
+            outcomes[str(chain)] = self.outcome(chain, _seen_before_dnat(packet, chain.priority))
         return outcomes
 
     def outcome(self, chain: BaseChain, packet: Packet) -> Outcome:
@@ -292,8 +288,13 @@ def _seen_early(packet: Packet, priority: int) -> Packet:
         packet = packet._replace(state=INVALID)
     if priority <= _DNAT_PRIORITY and packet.is_reply and packet.masqueraded:
         packet = packet._replace(target=b"", remote=False)  # It may still have the translated address.
-    if priority < _DNAT_PRIORITY and packet.sent_to_port and packet.hook != "input":
-        packet = packet._replace(port=packet.sent_to_port, target=b"", redirected=False)
+    return _seen_before_dnat(packet, priority)
+
+
+def _seen_before_dnat(packet: Packet, priority: int) -> Packet:
+    """Give a chain that comes before DNAT the original port, and an address that we do not know."""
+    if packet.sent_to_port and packet.hook != "input" and priority < _DNAT_PRIORITY:
+        return packet._replace(port=packet.sent_to_port, target=b"", redirected=False)
     return packet
 
 

@@ -1,5 +1,6 @@
 """Under the rules that we ship, and under plain ones, a connection lasts as long as its name."""
 
+import os
 import socket
 from contextlib import ExitStack
 
@@ -181,10 +182,11 @@ def test_a_connection_that_another_rule_admits_goes_on_until_that_rule_goes(rule
 def test_a_rule_for_a_user_or_a_mark_counts_for_the_sockets_that_have_it():
     with open_flows(with_rule(PLAIN_HOST, "meta skuid 4711 accept; meta mark 7 accept")) as machine:
         marked, other = machine.open(TCP, DENIED), machine.open(TCP, DENIED)
+        os.fchown((of_user := machine.open(UDP, DENIED)).near.fileno(), 4711, -1)
         marked.near.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, 7)
         machine.client.allow_only(*ONLY_KEPT)
         assert machine.have_ended(other)
-        assert machine.going_on(marked) == [True]
+        assert machine.going_on(marked, of_user) == [True, True]
 
 
 def test_a_connection_to_an_address_that_another_name_has_goes_on():
@@ -216,6 +218,95 @@ def test_a_login_from_a_withdrawn_address_goes_on_also_if_the_kernel_has_missed_
                 assert host.have_ended(download)
                 assert carries_data(older_served, older)
                 assert carries_data(served, login)
+
+
+def test_a_program_that_dials_from_the_port_of_a_server_is_no_login():
+    with open_flows(PLAIN_HOST) as host:
+        peers = host.open(TCP, DENIED, source_port=22000), host.open(UDP, DENIED, source_port=700)
+        with host.client.machine.call(lambda: socket.create_server(("127.0.0.1", 22000))):
+            host.client.allow_only(*ONLY_KEPT)
+            assert host.have_ended(*peers)
+
+
+@each_of({"host": HOST, "router": RULES["containers"]})
+def test_a_download_ends_although_conntrack_has_taken_its_server_for_the_client(rules):
+    with open_flows(rules) as machine:
+        machine.nft("flush ruleset")  # Nothing tracks connections now.
+        flows = [
+            machine.open(kind, address, port=444) for kind in (TCP, UDP) for address in (DENIED, DENIED6)
+        ]
+        with machine.awaiting_review():
+            machine.client.write_policy(*ONLY_KEPT)
+            machine.site.dnsproxy("reload", "--config", machine.site.config, check=False)
+        with machine.awaiting_review():
+            machine.client.load()
+        for flow in flows:
+            flow.far.send(b"more")
+            assert flow.near.recv(9) == b"more"
+        assert machine.have_ended(*flows)
+
+
+def test_a_verdict_map_with_an_unknown_key_is_a_doubt_and_no_admission():
+    rules = PLAIN_HOST._replace(
+        text=PLAIN_HOST.text.replace('"world" jump judge', '"world" meta skgid vmap { 0 : jump judge }')
+    )
+    with open_flows(rules) as host:
+        download = host.open(TCP, DENIED)
+        host.client.allow_only(*ONLY_KEPT)
+        assert host.have_ended(download)
+
+
+@pytest.mark.parametrize("is_down", [False, True], ids=["running", "down"])
+def test_a_renamed_file_keeps_its_connections_and_a_removed_client_loses_them(is_down):
+    with open_flows(PLAIN_ROUTER) as machine:
+        site, client = machine.site, machine.client
+
+        def edit(change):
+            if is_down:
+                site.stop()
+            change()
+            if is_down:
+                site.start()
+            client.dnsproxy("reload")
+
+        (site.policies / "endpoints.yaml").write_text(sites.ENDPOINTS.partition("---")[0])
+        guests = "clients: [10.2.0.5, 10.2.0.6]\nallow: [brief.example.com, routed.example.com]"
+        write_file(machine, "guests.yaml", guests)
+        client.dnsproxy("reload")
+        machine.nft('add rule inet filter forward iifname "other" jump judge')
+        site.other.run("dig", "@10.1.0.1", "brief.example.com", "routed.example.com")
+        staying, leaving = (machine.open(TCP, each, machine=site.other) for each in (MOVED, "198.51.100.4"))
+
+        def rename():
+            (site.policies / "guests.yaml").unlink()
+            write_file(machine, "visitors.yaml", guests.replace(", routed.example.com", ""))
+
+        edit(rename)
+        wait_for(lambda: any(each["ended"] for each in machine.reviews()), "the end of a connection")
+        assert machine.going_on(staying, leaving) == [True, False]
+
+        site.other.run("dig", "@10.1.0.1", "brief.example.com")
+        machine.nft("insert rule inet filter judge ip saddr 10.2.0.5 ct state new drop")
+        edit(lambda: write_file(machine, "visitors.yaml", "clients: [10.2.0.6]\nallow: [brief.example.com]"))
+        assert machine.have_ended(staying)
+
+
+def test_the_off_switch_ends_nothing_and_takes_the_guard_away_until_its_own_end(tmp_path):
+    file = tmp_path / "switched-off"
+    patch = f"import pathlib, dnsproxy.daemon.firewall.switch as off; off.FILE = pathlib.Path({str(file)!r})"
+    with open_flows(PLAIN_HOST, patch=patch) as host:
+        site, kept, ended = host.site, host.open(TCP, KEPT), host.open(UDP, DENIED)
+        (site.policies / "block.yaml").write_text(f"clients: [host]\ndeny: [{DENIED}/32]")
+        host.client.dnsproxy("reload")
+        assert host.have_ended(ended)
+
+        file.touch()
+        wait_for(lambda: not host.has_guard(), "the removal of the guard")
+        wait_for(lambda: host.look_up("denied") or DENIED in host.client.sets(), "the denied address")
+        meanwhile = host.open(TCP, DENIED)
+        file.unlink()
+        assert host.have_ended(meanwhile)
+        assert host.going_on(kept) == [True]
 
 
 def test_an_upload_from_a_low_port_does_not_come_back_as_a_login():
@@ -399,15 +490,17 @@ def delete(entries):
     flows._IPCTNL_MSG_CT_DELETE = 0x1FF if os.path.exists({str(refusing)!r}) else 0x102
     real(entries)
 flows.delete = delete"""
-    with open_flows(PLAIN_HOST, patch=patch) as host:
-        download = host.open(TCP, DENIED)
+    # The rule leaves a doubt, and a deletion that has failed must not count as the one reset.
+    with open_flows(with_rule(PLAIN_HOST, "tcp dport 2222 limit rate 1/day accept"), patch=patch) as host:
+        download = host.open(TCP, DENIED, port=2222)
         host.client.allow_only(*ONLY_KEPT)
-        host.site.await_log("a component failed")
+        host.site.await_log("cannot end the connections")
         status = host.site.dnsproxy("status", "--config", host.site.config, check=False)
         assert status.returncode == 1
         assert "refuses to delete conntrack entries" in status.stdout
         refusing.unlink()
-        assert host.have_ended(download)
+        host.await_end(download)
+        wait_for(lambda: not host.site.admin("GET", "/v1/status")["broken"], "the recovery")
 
 
 @pytest.mark.parametrize("name", ["containers", "example.nft"])

@@ -44,10 +44,13 @@ class EndedFlows(dict["Tracked", float]):
             del self[oldest]
         return noted
 
-    def age(self, stopped_keys: Container[bytes], now: float) -> None:
-        """Keep the connections of which the guard has stopped a packet, and forget the silent ones."""
-        for flow, until in list(self.items()):
-            if any(key_of(packets) in stopped_keys for packets in guarded_packets([flow])):
+    def renew(self, heard_keys: Container[bytes], now: float) -> None:
+        """Keep the connections that have sent one of some packets, which are given as the guard's keys."""
+        for flow in self:
+            if any(key_of(packets) in heard_keys for packets in guarded_packets([flow])):
                 self[flow] = now + SILENCE
-            elif until <= now:
-                del self[flow]
+
+    def forget_silent(self, now: float) -> None:
+        """Remove the connections whose time is over."""
+        for flow in [flow for flow, until in self.items() if until <= now]:
+            del self[flow]

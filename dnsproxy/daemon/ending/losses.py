@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from enum import Enum
-from itertools import chain
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dnsproxy.daemon.ending.fillers import set_id
@@ -23,14 +23,15 @@ from dnsproxy.namemanager.elements import key_suffix
 from dnsproxy.rules import icmp
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Generator, Iterable, Iterator, Mapping
+    from collections.abc import Collection, Container, Generator, Iterable, Iterator, Mapping
 
     from dnsproxy.daemon.ending.fillers import Filler, SetId
     from dnsproxy.daemon.ending.withdrawals import Withdrawal
     from dnsproxy.linux.flows import Tracked
-    from dnsproxy.namemanager.plan import Plan, Slots
+    from dnsproxy.namemanager.plan import Place, Plan, Slots
 
-_PINGS: Final = dict(icmp.PINGS)
+MOST_WAITING: Final = 10_000  # addresses without a connection that wait for the rules to return
+PING_TYPES: Final = dict(icmp.PINGS)
 _Wanted: TypeAlias = "Mapping[bytes, Mapping[str, Slots]]"  # by address, and by the key of an endpoint
 
 
@@ -40,6 +41,9 @@ class Doubt(Enum):
     SPARES = "spares"  # The address may never have been open.
     ENDS = "ends"
     HAS_ENDED = "has ended"  # A connection that is there now was admitted afterwards.
+
+
+Doubts: TypeAlias = "dict[tuple[bytes, Filler], Doubt]"
 
 
 class Suspect(NamedTuple):
@@ -66,30 +70,51 @@ Rulings: TypeAlias = "tuple[list[tuple[Suspect, Ruling]], set[SetId]]"
 class Losses(dict[bytes, dict["Filler", Doubt]]):
     """The fillers that have lost each withdrawn address."""
 
-    def add(self, withdrawals: Iterable[Withdrawal]) -> Generator[None, None, None]:
-        """Note the addresses of some withdrawals, in steps."""
-        for filler, addresses, is_certain in withdrawals:
+    def __init__(self) -> None:
+        super().__init__()
+        # The names of endpoints that have gone while no daemon ran, by their addresses. A renamed file has
+        # no cache of them, but still permits its clients' connections.
+        self._former_names: dict[bytes, set[bytes]] = {}
+
+    def add(self, withdrawals: Iterable[Withdrawal]) -> Generator[None, None, bool]:
+        """Note the addresses of some withdrawals, in steps. Tell whether there were any."""
+        has_any = False
+        for filler, addresses, is_certain, name in withdrawals:
             for address in addresses:
-                doubts = self.setdefault(address, {})
+                has_any, doubts = True, self.setdefault(address, {})
                 if is_certain and filler.is_enforced:
                     doubts[filler] = Doubt.ENDS
                 else:
                     doubts.setdefault(filler, Doubt.SPARES)
+                if name:
+                    self._former_names.setdefault(address, set()).add(name)
             yield
+        return has_any
 
-    def keep_only(self, suspects: Iterable[Suspect]) -> None:
-        """Forget the losses that concern no connection."""
-        kept: dict[bytes, dict[Filler, Doubt]] = defaultdict(dict)
-        for suspect in suspects:
-            for address, filler in suspect.losses:
-                kept[address][filler] = self[address][filler]
-        self.clear()
-        self.update(kept)
+    def fillers(self) -> set[Filler]:
+        """Return the fillers that have lost an address."""
+        return set(chain.from_iterable(self.values()))
+
+    def keep_only(self, suspects: Iterable[Suspect], waiting: Container[Filler]) -> None:
+        """Forget the losses that concern no connection, apart from the newest ones of `waiting` fillers."""
+        kept = {loss for suspect in suspects for loss in suspect.losses}
+        for address in islice(reversed(self), MOST_WAITING):
+            doubts = self[address].items()
+            kept.update(
+                (address, each) for each, doubt in doubts if each in waiting and doubt is not Doubt.SPARES
+            )
+        for address, doubts_of_address in list(self.items()):
+            self[address] = {
+                each: doubt for each, doubt in doubts_of_address.items() if (address, each) in kept
+            }
+            if not self[address]:
+                del self[address]
+                self._former_names.pop(address, None)
 
     def choose_ending(
         self, rulings: Iterable[tuple[Suspect, Ruling]], read_sets: set[SetId], fillers: Mapping[str, Filler]
-    ) -> list[Tracked]:
-        """Return the connections to end now. `fillers` are the present ones, by their keys."""
+    ) -> tuple[list[Tracked], Doubts]:
+        """Return the connections to end now, and the next doubts. `fillers` are the present ones."""
         ending, next_doubts = [], {}
         for suspect, ruling in rulings:
             client = fillers.get(suspect.client_key)
@@ -107,9 +132,12 @@ class Losses(dict[bytes, dict["Filler", Doubt]]):
                         ends = True
             if ends:
                 ending.append(suspect.flow)
-        for (address, filler), doubt in next_doubts.items():
+        return ending, next_doubts
+
+    def set_doubts(self, doubts: Doubts) -> None:
+        """Take over the second result of `choose_ending`, once its connections have ended."""
+        for (address, filler), doubt in doubts.items():
             self[address][filler] = doubt
-        return ending
 
     def suspects(self, plan: Plan, flows: Collection[Tracked]) -> Generator[None, None, list[Suspect]]:
         """Find the suspect ones among some connections, in steps."""
@@ -127,18 +155,25 @@ class Losses(dict[bytes, dict["Filler", Doubt]]):
         if plan.force.is_local(flow.reply.source) or (client is not None and plan.governs(client)):
             return None
 
-        losses = []
+        protocol, losses = flow.original.protocol, []
+        place = plan.places.get(client.key) if client else None
         for address, port in _destinations(flow).items():
-            sets_by_key = dict(_opening_sets(wanted.get(address, {}), flow.original.protocol, port))
-            permitting = {key for key, sets in sets_by_key.items() if _has_own_set(plan, key, sets)}
-            if client is not None and client.key in permitting:
+            slots = dict(wanted.get(address, {}))
+            if place is not None:
+                for name in self._former_names.get(address, ()):
+                    slots[place.key] = slots.get(place.key, {}) | _slots_of(plan, place, name, address)
+            permitting = {
+                key for key, sets in _opening_sets(slots, protocol, port) if _has_own_set(plan, key, sets)
+            }
+            if place is not None and place.key in permitting:
                 return None
             losses += [(address, filler) for filler in self.get(address, ()) if filler.key not in permitting]
         if not losses:
             return None
 
-        # The filters see the destination after DNAT, which comes last.
-        listed_in = frozenset(chain.from_iterable(sets_by_key.values()))
+        # The filters see the destination after DNAT.
+        after_dnat = _opening_sets(wanted.get(flow.reply.source, {}), protocol, flow.reply.source_port)
+        listed_in = frozenset(chain.from_iterable(sets for _, sets in after_dnat))
         client_key = client.key if client else ""
         return Suspect(flow, client_key, plan.force.is_local(flow.original.source), losses, listed_in)
 
@@ -148,7 +183,7 @@ def _was_client(suspect: Suspect, mac: bytes, filler: Filler) -> bool:
 
 
 def _destinations(flow: Tracked) -> dict[bytes, int]:
-    """Return the address and the port to which a connection was opened, followed by those after DNAT."""
+    """Return the address and the port to which a connection was opened, and those after DNAT."""
     return {flow.original.target: flow.original.port, flow.reply.source: flow.reply.source_port}
 
 
@@ -159,14 +194,18 @@ def _wanted_slots(plan: Plan, addresses: set[bytes]) -> Generator[None, None, _W
         for address in place.held_among(addresses):
             slots = wanted[address][place.key] = {}
             for name in place.names(address):
-                slots |= plan.slots_of(place, name, (address,)).get(address, {})
+                slots |= _slots_of(plan, place, name, address)
                 yield
     return wanted
 
 
+def _slots_of(plan: Plan, place: Place, name: bytes, address: bytes) -> Slots:
+    return plan.slots_of(place, name, (address,)).get(address, {})
+
+
 def _opening_sets(slots: Mapping[str, Slots], protocol: int, port: int) -> Iterator[tuple[str, set[SetId]]]:
     """Yield the key of each endpoint, with the sets in which its names open a port of one address."""
-    suffixes = b"", key_suffix(protocol, _PINGS.get(protocol, port))
+    suffixes = b"", key_suffix(protocol, PING_TYPES.get(protocol, port))
     for key, of_endpoint in slots.items():
         yield key, {set_id(spec) for spec, suffix in of_endpoint if suffix in suffixes}
 

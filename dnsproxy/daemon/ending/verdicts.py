@@ -11,31 +11,26 @@ import socket
 import time
 from contextlib import closing
 from functools import cache, cached_property
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from dnsproxy.daemon.ending.losses import Ruling
+from dnsproxy.daemon.ending.losses import PING_TYPES, Ruling
 from dnsproxy.errors import KernelError
-from dnsproxy.linux import conntrack, interfaces, sock_diag, sockets
+from dnsproxy.linux import conntrack, interfaces, sock_diag
 from dnsproxy.nftables.connection import Connection, Refusal
 from dnsproxy.nftables.evaluation import DROP, NO_INTERFACE, Packet
 from dnsproxy.nftables.foreign import Passage, Ruleset, has_legacy_tables
-from dnsproxy.rules import icmp
 from dnsproxy.rules.compiled import version_of
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from dnsproxy.daemon.ending.fillers import SetId
     from dnsproxy.daemon.ending.losses import Rulings, Suspect
     from dnsproxy.linux.flows import Tracked
 
-_PINGS: Final = dict(icmp.PINGS)
 
-
-def judge(suspects: Sequence[Suspect]) -> Rulings:
-    """Run the rules for some connections. This blocks, so call it in a thread."""
-    fillers = {filler for suspect in suspects for _, filler in suspect.losses}
-    sets = {set_id for filler in fillers for set_id in filler.sets}
+def judge(suspects: Sequence[Suspect], sets: Iterable[SetId] = ()) -> Rulings:
+    """Run the rules for some connections, and find which of some `sets` they read. This blocks."""
     try:
         with closing(Connection()) as connection, conntrack.open_socket(sock_diag.NETLINK_SOCK_DIAG) as diag:
             generation = connection.generation()
@@ -75,21 +70,14 @@ class _RuleReading:
     def ruling(self, suspect: Suspect) -> Ruling:
         """Run the rules for one connection."""
         time.sleep(conntrack.SWITCH)  # Otherwise the event loop would wait 5 ms for each of its turns.
-        if suspect.is_from_host and self._is_login(suspect.flow):
-            return Ruling(is_admitted=True)
         packet = self._first_packet(suspect)
         # Conntrack has told us the result of NAT, so such a chain matters only if it can drop the packet.
         outcomes = self._ruleset.passage(packet).outcomes
         filters = [each for each in outcomes if not each.chain.is_nat or DROP in each.verdicts]
         if Passage(packet, filters).refusals:
             return Ruling(is_admitted=False, mac=packet.mac)
-        may_be_dropped = any(DROP in each.verdicts for each in filters)
-        return Ruling(is_admitted=None if may_be_dropped else True, mac=packet.mac)
-
-    def _is_login(self, flow: Tracked) -> bool:
-        # If conntrack has missed the handshake, it takes the side that speaks next for the client.
-        sent = flow.original
-        return sent.protocol == socket.IPPROTO_TCP and sent.source_port in self._listening_ports
+        is_certain = Passage(packet, filters).passes
+        return Ruling(is_admitted=True if is_certain else None, mac=packet.mac)
 
     def _first_packet(self, suspect: Suspect) -> Packet:
         """Return the first packet of a connection, as the filters see it after DNAT."""
@@ -105,7 +93,7 @@ class _RuleReading:
             source=source,
             source_port=source_port,
             target=target,
-            icmp_type=_PINGS.get(protocol),
+            icmp_type=PING_TYPES.get(protocol),
             redirected=is_translated,
             untranslated=not is_translated,
             sent_to_port=sent_to_port if is_translated else 0,
@@ -131,10 +119,6 @@ class _RuleReading:
         outgoing = self._interface_towards(packet.target, source=packet.source, incoming=incoming)
         mac = self._macs.get(packet.source, b"")
         return packet._replace(incoming=incoming, outgoing=outgoing, mac=mac, mark=0)
-
-    @cached_property
-    def _listening_ports(self) -> set[int]:
-        return sockets.listening_ports()
 
     @cached_property
     def _macs(self) -> dict[bytes, bytes]:

@@ -11,12 +11,14 @@ While the daemon runs, it compares an endpoint's former rules with its new ones,
 After a start it does not know the former rules. So every stored address that is not open on all ports *may*
 be withdrawn, and so may those of a filler that has gone. That is certain if we also had an element for the
 address which no name needs any more.
+
+A client that leaves its endpoint may lose all of that endpoint's addresses, although the others keep them.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict, deque
+from collections import deque
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
     from dnsproxy.namemanager.plan import Place, Plan, Slots
     from dnsproxy.state.journal import Stored
 
+NOBODY: Final = "nobody"  # No endpoint has this key, since theirs have a slash.
 _NO_SLOTS: Final[Slots] = {}
 _Names: TypeAlias = "Iterable[tuple[bytes, tuple[bytes, ...]]]"  # wire names, each with its addresses
 
@@ -40,6 +43,7 @@ class Withdrawal(NamedTuple):
     filler: Filler
     addresses: Iterable[bytes] = ()
     is_certain: bool = True
+    name: bytes = b""  # that had the addresses, if no cache has it now
 
 
 class _Watched(NamedTuple):
@@ -86,8 +90,10 @@ class Withdrawals:
     def follow_rules(self) -> None:
         """Note the fillers that have other rules. Call this at once, while removed ones have their names."""
         plan = self._plan
-        if plan.force.switched_off or self._was_switched_off:
+        if plan.force.switched_off != self._was_switched_off:
             self.has_news.set()
+            if not plan.force.switched_off:  # Meanwhile, clients could connect to addresses that are denied.
+                self._walks.append(self._after_switch())
         self._was_switched_off = plan.force.switched_off
         if plan.force.switched_off:  # That withdraws nothing. An edit meanwhile shows when the switch ends.
             return
@@ -107,8 +113,24 @@ class Withdrawals:
                 walk = self._compare(former, former.place.walk(), place, has_other_private=has_other_private)
             else:  # The next collection empties the cache of a removed endpoint, so its names are copied.
                 walk = self._compare(former, list(former.place.walk()), None)
-            self._walks.append(walk)
+            self._walks += walk, self._of_departed_clients(former.filler)
             self.has_news.set()
+
+    def _after_switch(self) -> Iterator[Withdrawal]:
+        for filler, place in list(self._watched.values()):
+            yield from self._not_wholly_open(filler, place, claims={})
+
+    def _of_departed_clients(self, former: Filler) -> Iterator[Withdrawal]:
+        """Yield all addresses of an endpoint that has lost a client."""
+        present = self._watched.get(former.key)
+        if present is None or {*present.filler.networks, *present.filler.macs} >= {
+            *former.networks,
+            *former.macs,
+        }:
+            return
+        departed = former._replace(key=NOBODY)  # What the endpoint permits no longer counts for them.
+        for _, addresses in present.place.walk():
+            yield Withdrawal(departed, addresses, is_certain=False)
 
     @contextmanager
     def cutting(self, keys: Iterable[str], matches: Callable[[bytes], bool]) -> Iterator[None]:
@@ -166,6 +188,7 @@ class Withdrawals:
         for filler in fillers.values():
             if place := self._plan.places.get(filler.key):
                 yield from self._not_wholly_open(filler, place, claims)
+                yield from self._of_departed_clients(filler)
 
         for spec, unneeded_keys in claims.items():
             addresses = set(map(address_of, unneeded_keys))
@@ -185,13 +208,11 @@ class Withdrawals:
             yield Withdrawal(filler, limited, is_certain=False)
 
 
-def _stored_addresses(state: Stored, fillers: dict[str, Filler]) -> list[Withdrawal]:
-    """Return the addresses that the state has for some endpoints, which the caches have not loaded."""
-    addresses: dict[str, set[bytes]] = defaultdict(set)
-    for key, *_, leased in state.tables.get("lookups", ()):
+def _stored_addresses(state: Stored, fillers: dict[str, Filler]) -> Iterator[Withdrawal]:
+    """Yield the addresses that the state has for some endpoints, which the caches have not loaded."""
+    for key, name, *_, addresses in state.tables.get("lookups", ()):
         if key in fillers:
-            addresses[key].update(leased)
-    for key, address, *_ in state.tables.get("zombies", ()):
-        if key in fillers:
-            addresses[key].add(address)
-    return [Withdrawal(fillers[key], found, is_certain=False) for key, found in addresses.items()]
+            yield Withdrawal(fillers[key], addresses, is_certain=False, name=name)
+    for key, address, *_, names in state.tables.get("zombies", ()):
+        for name in names if key in fillers else ():
+            yield Withdrawal(fillers[key], (address,), is_certain=False, name=name)

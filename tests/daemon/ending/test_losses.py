@@ -119,9 +119,10 @@ def test_an_ended_connection_is_forgotten_once_it_is_silent_but_idle_tcp_stays_f
     reset, idle = (flow("10.0.0.1", SERVERS[0], port) for port in (3, 4))
     flows = ended.EndedFlows()
     flows.note([stream, quiet, reset, idle], now=0.0)
-    flows.age({key_of(reset.original)}, now=1.0)
+    flows.renew({key_of(reset.original)}, now=1.0)
     for now in range(300, 4 * 86_400, 300):
-        flows.age({key_of(stream.reply)}, now)
+        flows.renew({key_of(stream.reply)}, now)
+        flows.forget_silent(now)
     assert list(flows) == [stream, idle]
-    flows.age((), now=7 * 86_400)
+    flows.forget_silent(now=7 * 86_400)
     assert not flows

@@ -79,7 +79,8 @@ def with_rule(rules, line):
 class Flow(NamedTuple):
     near: socket.socket
     far: socket.socket
-    port: int  # of the server, which no other flow has
+    address: str  # of the server
+    port: int
 
 
 class OpenFlows:
@@ -120,7 +121,7 @@ class OpenFlows:
             far.connect(far.recvfrom(9)[1])
         far.send(b"data")
         assert near.recv(9) == b"data"
-        return Flow(near, far, far.getsockname()[1])
+        return Flow(near, far, address, far.getsockname()[1])
 
     def of_each_kind(self):
         """Return flows of TCP and UDP to both addresses of the name that the tests withdraw."""
@@ -141,8 +142,11 @@ class OpenFlows:
 
         def is_tracked():
             listed = self.site.router.run("conntrack", "-L").stdout.splitlines()
-            entries = [line for line in listed if f"={DENIED} " in line or f"={DENIED6} " in line]
-            return any(f"dport={flow.port} " in line for flow in flows for line in entries)
+            for flow in flows:
+                words = {f"src={flow.address}", f"sport={flow.port}", f"dport={flow.port}"}
+                if any(words.issubset(line.split()) for line in listed):
+                    return True
+            return False
 
         wait_for(lambda: not is_tracked(), "the end of the connections")
 
