@@ -11,7 +11,9 @@ from dnsproxy.admin.sets import sets_with_owner
 from dnsproxy.admin.state import SHORT, TEXT_COST, Row, State, Steps, in_steps
 from dnsproxy.admin.uses import UseRow, uses
 from dnsproxy.explain.why.special_cases import caveat_of
+from dnsproxy.rules.clients import as_text
 from dnsproxy.rules.listed import no_rows
+from dnsproxy.rules.singling import is_one_machine, macs_of_document
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -27,6 +29,9 @@ class EndpointRow(Row):
     `audited` one is in audit mode: what its rules do not allow is recorded, and passes. A container has a
     `workload-id`, which it shares with its replicas and successors. Of its `names`, the `inherited` ones
     have come from its clients' former endpoint, where other devices may have asked for them.
+
+    An endpoint with a `machine` is for that one alone, while a grant or a policy is. `has-many-machines` says
+    that a request with an address would be for only one of its clients.
 
     A request can have the `reference` in place of the ID. It then fails if the endpoint has other clients.
     """
@@ -53,6 +58,8 @@ class EndpointRow(Row):
     files: list[str] = field(default_factory=list, kw_only=True)  # the names of the short files that it gets
     inherited: int = field(default=0, kw_only=True)
     neighbours: list[str] = field(default_factory=list, kw_only=True)  # the IP addresses of its MAC addresses
+    machine: str | None = field(default=None, kw_only=True)
+    has_many_machines: bool = field(default=False, kw_only=True)
 
 
 @dataclass
@@ -123,4 +130,6 @@ def row(state: State, each: Endpoint) -> EndpointRow:
         files=sorted(statement.name for statement in state.plan.policy.selecting(each) if statement.clients),
         inherited=sum(name in inherited for name in cache.walk()) if cache and inherited else 0,
         neighbours=state.neighbours_of(each),
+        machine=as_text(each.machine) if each.machine else None,
+        has_many_machines=not (is_one_machine(each) or macs_of_document(each)),
     )

@@ -101,6 +101,12 @@ class OfEndpoint(Parameters):
     endpoint: _Client | None = None
 
 
+class OfRecipient(Parameters):
+    """What a command was given."""
+
+    endpoint: _Client
+
+
 class OfClients(OfEndpoint):
     """The clients to list."""
 
@@ -335,7 +341,7 @@ class OfGrant(OfEndpoint):
 
 
 class OfAudit(Parameters):
-    """An endpoint or a Compose service to audit for a time."""
+    """A machine, an endpoint or a Compose service to audit for a time."""
 
     endpoint: _Client
     seconds: Annotated[int, Field(ge=1, le=LONGEST, description="until it ends")]

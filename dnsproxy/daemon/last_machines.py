@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from dnsproxy.config import Config
+    from dnsproxy.rules.clients import Client
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
 
@@ -89,11 +90,16 @@ def load(directory: Path | None) -> KnownMachines:
     return KnownMachines({}, {})
 
 
-def as_in_daemon(table: EndpointTable, policy: Policy, config: Config) -> EndpointTable:
-    """Return the endpoints of the files that a command has read, with what only the daemon knows."""
+def as_in_daemon(
+    table: EndpointTable, policy: Policy, config: Config, machines: frozenset[Client] = frozenset()
+) -> EndpointTable:
+    """Return the endpoints of the files that a command has read, with what only the daemon knows.
+
+    It has singled out the `machines`.
+    """
     known = load(config.state.directory)
     return with_all_sources(
-        [*table.endpoints, *known.added_endpoints()], policy.statements, known.whereabouts
+        [*table.endpoints, *known.added_endpoints()], policy.statements, known.whereabouts, machines
     )
 
 

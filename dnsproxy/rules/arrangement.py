@@ -28,6 +28,8 @@ the holder is split into *parts*:
     vlan2.yaml lists 10.2.0.0/24                   inventory-vlan2    10.2.0.5       gets both files
                                                    vlan2              10.2.0.0/24    gets vlan2.yaml
 
+Last, singling.py gives a machine an endpoint of its own if a grant or a saved name is for it alone.
+
 An address or a network in a file never means this host, which is listed as `host`. A pod or a container keeps
 its own endpoint, and gets the files that list its addresses. Afterwards, sources/other_version.py extends an
 endpoint that has only IP addresses to the other IP version of its machines.
@@ -46,12 +48,13 @@ from weakref import WeakValueDictionary
 from dnsproxy.rules.clients import as_text, file_value, only_value
 from dnsproxy.rules.documents import MAX_ENDPOINT_NAME
 from dnsproxy.rules.endpoints import CLIENT_LABEL, HOST_KEY, Choice, Endpoint, EndpointTable, Surroundings
+from dnsproxy.rules.singling import single_out
 from dnsproxy.rules.statements import ENDPOINT_LABEL
 from dnsproxy.rules.surroundings import ClientDirectory, PolicySources, ShortFile, by_version
 from dnsproxy.rules.whereabouts import NOWHERE
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Iterable, Sequence
+    from collections.abc import Hashable, Iterable, Mapping, Sequence
 
     from dnsproxy.rules.clients import Client
     from dnsproxy.rules.statements import Statement
@@ -64,13 +67,19 @@ _endpoints: WeakValueDictionary[Hashable, Endpoint] = WeakValueDictionary()
 
 
 def with_all_sources(
-    endpoints: Sequence[Endpoint], stated: Sequence[Statement], whereabouts: Whereabouts = NOWHERE
+    endpoints: Sequence[Endpoint],
+    stated: Sequence[Statement],
+    whereabouts: Whereabouts = NOWHERE,
+    machines: frozenset[Client] = frozenset(),
 ) -> EndpointTable:
-    """Return the table for the endpoints of all sources, of which the first is the host."""
+    """Return the table for the endpoints of all sources, of which the first is the host.
+
+    `machines` are singled out, beside those for which there are policies.
+    """
     # The files were arranged alone. They know neither the added endpoints, nor where a MAC address is.
     this_host, *others = as_written(endpoints)
     table = EndpointTable((), this_host).beside(others)
-    written, made = _arrange(table.endpoints, stated, whereabouts)
+    written, made = _arrange(table.endpoints, stated, whereabouts, machines)
     if written == table.endpoints and not made:
         return table
     # A policy may select one of the new endpoints by its name, so a pod of that name gets another.
@@ -82,7 +91,7 @@ def with_all_sources(
 
 def with_short_files(documents: Sequence[Endpoint], stated: Sequence[Statement]) -> list[Endpoint]:
     """Return the endpoints for some documents and policies, as far as the files alone tell."""
-    written, made = _arrange(documents, stated, NOWHERE)
+    written, made = _arrange(documents, stated, NOWHERE, frozenset())
     return [*written, *made]
 
 
@@ -111,14 +120,25 @@ _relevant_part: Final = lru_cache(2)(ClientDirectory.relevant_part)
 
 
 def _arrange(
-    endpoints: Sequence[Endpoint], stated: Sequence[Statement], whereabouts: Whereabouts
+    endpoints: Sequence[Endpoint],
+    stated: Sequence[Statement],
+    whereabouts: Whereabouts,
+    machines: frozenset[Client],
 ) -> tuple[tuple[Endpoint, ...], Sequence[Endpoint]]:
     """Return some endpoints as the short files leave them, and the further endpoints that these need."""
     directory = directory_of(endpoints, stated)
-    if directory is None:
-        return tuple(endpoints), ()
-    replacements, made = _endpoints_of(directory, _relevant_part(directory, whereabouts))
-    return tuple(replacements.get(each, each) for each in endpoints), made
+    made: list[Endpoint] = []
+    if directory is not None:
+        replacements, made = _endpoints_of(directory, _relevant_part(directory, whereabouts))
+        endpoints, machines = _replaced(endpoints, replacements), machines | directory.named_machines
+    replacements, singled = single_out([*endpoints, *made], machines)
+    return _replaced(endpoints, replacements), [*_replaced(made, replacements), *singled]
+
+
+def _replaced(
+    endpoints: Iterable[Endpoint], replacements: Mapping[Endpoint, Endpoint]
+) -> tuple[Endpoint, ...]:
+    return tuple(replacements.get(each, each) for each in endpoints)
 
 
 class _PartKey(NamedTuple):

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
+from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar, cast
 
 if TYPE_CHECKING:
@@ -16,6 +19,8 @@ Client: TypeAlias = "Network | bytes"  # a network, or a packed MAC address
 _C = TypeVar("_C", bound=Client)
 
 FILE_PREFIX: Final = "file:"
+_MACHINE_PREFIX: Final = "machine:"
+_is_mac: Final = re.compile(r"[0-9a-fA-F]{2}(?::[0-9a-fA-F]{2}){5}").fullmatch
 
 
 @dataclass(frozen=True)
@@ -63,7 +68,21 @@ def narrowest(client: _C, known: Container[Client], lengths: Sequence[int]) -> _
     return cast("_C | None", next((each for each in enclosing([client], lengths) if each in known), None))
 
 
-# Saved policies have the results of the next three functions in their selectors, so the spelling is fixed.
+def from_text(text: str) -> Client:
+    """Return the client for a MAC address or a single IP address. ValueError for any other text."""
+    return bytes.fromhex(text.replace(":", "")) if _is_mac(text) else ip_network(ip_address(text).packed)
+
+
+def named_machines(selectors: Iterable[Iterable[str]]) -> frozenset[Client]:
+    """Return the machines whose `machine_value` some selectors have."""
+    machines = set()
+    for value in (value for selector in selectors for value in selector if value.startswith(_MACHINE_PREFIX)):
+        with suppress(ValueError):  # Such a policy selects nobody, which `check` reports.
+            machines.add(from_text(value.removeprefix(_MACHINE_PREFIX)))
+    return frozenset(machines)
+
+
+# Saved policies have the results of the next four functions in their selectors, so the spelling is fixed.
 
 
 def as_text(client: Client) -> str:
@@ -81,3 +100,8 @@ def file_value(name: str) -> str:
 def only_value(client: Client) -> str:
     """Return the value of `reserved:client` for one client, without the others of its file."""
     return f"only:{as_text(client)}"
+
+
+def machine_value(machine: Client) -> str:
+    """Return the value of `reserved:client` for one machine, which need not be listed itself."""
+    return _MACHINE_PREFIX + as_text(machine)

@@ -32,6 +32,8 @@ from dnsproxy.rules.clients import (
     as_text,
     enclosing,
     file_value,
+    machine_value,
+    named_machines,
     narrowest,
     only_value,
     prefix_lengths,
@@ -91,6 +93,7 @@ class ClientDirectory:
         self.macs = frozenset(client for client in self.holders if isinstance(client, bytes))
         self.block_lists = frozenset(file.name for file in files if file.only_denies)
 
+        self.named_machines = named_machines(selectors)
         self._selectors: dict[str, list[frozenset[str]]] = {}  # by each of their values
         for selector in selectors:
             for value in selector:
@@ -160,6 +163,9 @@ class ClientDirectory:
         versions = {network.version for network in chosen}
         owned = [*chosen, *(network for network in unavoidable if network.version not in versions)]
         present = self._around_holder(mac, [*unavoidable, *chosen], owners_of=owned)
+        # What was saved for one of its addresses counts like a file for that address.
+        saved = map(machine_value, self.named_machines.intersection(chosen))
+        present = present._replace(client_values=present.client_values.union(saved))
 
         if self.sources_of(present) == self.sources_of(certain):
             return certain, None
@@ -183,6 +189,7 @@ class ClientDirectory:
                 known = (narrowest(address, self.holders, self._lengths) for address in addresses)
                 of_link = set(enclosing(link.networks, self._lengths))
                 chosen = frozenset(network for network in known if network and network not in of_link)
+                chosen |= addresses & self.named_machines
                 sightings.add((mac, Sighting(link, chosen)))
         return replace(whereabouts, sightings=frozenset(sightings))
 

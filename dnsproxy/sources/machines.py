@@ -273,6 +273,11 @@ class Machines:
         """The endpoints whose machines are looked for."""
         return self._exposure.endpoints if self._exposure else ()
 
+    @property
+    def shared_macs(self) -> Container[bytes]:
+        """The MAC addresses that have proved to stand for several machines."""
+        return self._shared.proofs
+
     def is_on_link(self, address: bytes) -> bool:
         """Tell whether a packed address was last known to be in the network of a link, and not behind it."""
         direct = (route for route in self._routes or () if route.has_neighbours)

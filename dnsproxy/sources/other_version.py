@@ -8,6 +8,9 @@ A device that is listed by its IPv4 address would get out over IPv6, as a part o
 2. The neighbour table tells which machine has one of its addresses, and it gets that MAC address. This is
    only a guess. So if an IPv4 address has led to it, it decides only in IPv6.
 
+A machine that is singled out (rules/singling.py) gets its MAC address too, or its grants would hold in only
+one IP version. That moves none of its addresses from stricter policies to its own.
+
 A MAC address proves nothing if it stands for several machines, as that of a repeater or a router does, and a
 tunnel has none. If the other IP version reaches such a place too, `status` reports that (version_gaps.py).
 """
@@ -88,6 +91,9 @@ class Exposure:
         for link in links:
             self._cover(link, machines)
         self.endpoints |= self._on_covered_links
+        # These machines need their MAC addresses only for their grants and saved names.
+        self._only_singled_out: set[Endpoint] = set()
+        self._add_singled_out(machines)
         self._gap_finder = GapFinder(table, policy, self.endpoints, self._covering)
 
     def _is_exposed(self, endpoint: Endpoint) -> bool:
@@ -99,6 +105,17 @@ class Exposure:
         own = self._rules_of(endpoint)
         others = (other for version in versions for other in self._of_networks.get(version, ()))
         return bool(endpoint.prefixes) and any(self._escapes(other, own) for other in others)
+
+    def _add_singled_out(self, machines: Sequence[Endpoint]) -> None:
+        """Expose the machines that are singled out by an address, if the other IP version is in use."""
+        singled_out = [each for each in machines if each.origin and each.prefixes]
+        listed = {prefix.version for each in machines for prefix in each.prefixes} if singled_out else set()
+        for endpoint in singled_out if len(listed.intersection(self._of_networks)) == 2 else ():
+            origin = self._table.claims.get(endpoint.origin, endpoint)
+            further = self._rules_of(endpoint).beyond(self._rules_of(origin))
+            if origin not in self.endpoints and not any(statement.refuses for statement in further):
+                self._only_singled_out.add(endpoint)
+            self.endpoints.add(endpoint)
 
     def _cover(self, link: Link, machines: Sequence[Endpoint]) -> None:
         """Give the IPv6 networks of a link to the exposed endpoint that has all of its IPv4."""
@@ -176,6 +193,10 @@ class Exposure:
     def _may_take(self, endpoint: Endpoint, other: Endpoint) -> bool:
         """Tell whether an endpoint may take over the addresses that its machine has in another one."""
         own, of_other = self._rules_of(endpoint), self._rules_of(other)
+        if endpoint.origin and other.family == endpoint.origin:
+            return True
+        if endpoint in self._only_singled_out:
+            return not _has_more(of_other, own)
         if other.is_wide:
             return endpoint in self._on_covered_links or _gives_way(of_other, own)
         # An inventory may have both addresses of a device, and a file for that device only one of them.

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 VERSIONS: Final = {
     "answers": 1,
+    "audited-machines": 1,
     "audits": 1,
     "dyndns": 1,
     "endpoint": 1,
@@ -20,6 +21,7 @@ VERSIONS: Final = {
     "fillers": 1,
     "grant-clients": 1,
     "grant-holders": 1,
+    "grant-reach": 1,
     "grants": 1,
     "history": 1,
     "inherited": 1,

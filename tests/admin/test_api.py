@@ -18,7 +18,7 @@ from structlog.testing import capture_logs
 from dnsproxy.admin import api, drafts, server
 from dnsproxy.admin.drafts import SavedRow
 from dnsproxy.admin.history import SampleRow
-from dnsproxy.admin.parameters import OfAdded, OfAudit, OfClean, OfClient, OfDraft, OfGrant
+from dnsproxy.admin.parameters import OfAdded, OfAudit, OfClean, OfClient, OfDraft, OfGrant, OfRecipient
 from dnsproxy.admin.reviews import ReviewRow
 from dnsproxy.admin.state import BUDGET, TEXT_COST
 from dnsproxy.errors import Cause, KernelError, SetError
@@ -92,7 +92,7 @@ async def test_every_answer_has_its_type(operation, tmp_path):
     world = busy()
     world.configure(directory=tmp_path)
     parameters = {OfClean: {"matchpattern": "*.example.com"}, OfAdded: ADDED, OfGrant: GRANT, OfDraft: DRAFT}
-    parameters[OfAudit] = {"endpoint": CI, "seconds": 60}
+    parameters |= {OfAudit: {"endpoint": CI, "seconds": 60}, OfRecipient: {"endpoint": CI}}
     given = (parameters | {OfClient: {"address": "10.9.0.1"}}).get(operation.query, {})
     if operation.body:
         given = {"body": {"files": {}}}

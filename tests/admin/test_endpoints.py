@@ -22,6 +22,8 @@ def test_endpoints_with_what_they_have_learned(world):
         "has-policy": True,
         "blocks": False,
         "inherited": 0,
+        "machine": None,
+        "has-many-machines": False,
         "neighbours": [],
         "units": [],
         "files": [],

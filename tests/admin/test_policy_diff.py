@@ -14,6 +14,7 @@ from dnsproxy.admin.policy_diff import compare
 from dnsproxy.cache.aliases import Alias
 from dnsproxy.config import read as read_settings
 from dnsproxy.errors import DocumentError
+from dnsproxy.explain.entries.recipients import Recipient
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.sources.files import no_documents
@@ -136,7 +137,7 @@ async def test_an_audit_knows_the_ports():
 
 async def test_a_grant_does_not_make_a_removal_safe():
     world = await having_used(CI + native("ci", "a.test:443"))
-    await grants.add(world.state, "default/ci", "a.test", None, 600, "root", None)
+    await grants.add(world.state, Recipient(world.endpoint()), "a.test", None, 600, "root", None)
     assert await changes(world, CI + native("ci")) == {"unknown None"}
 
 

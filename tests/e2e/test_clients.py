@@ -187,7 +187,9 @@ def test_a_new_name_enters_the_set_that_a_file_shares_with_the_host(router, tv, 
     assert not router.connects(tv, 4, B)
 
     words = {"grant": ["allow", B, "-e"], "save": ["allow", B, "--save", "-e"], "learn": ["learn", "--apply"]}
-    assert "shared with default/host" in router.run(*words[command], "10.1.0.5")
+    assert "shared with default/host" in router.run(
+        *words[command], "all" if command == "learn" else "10.1.0.5"
+    )
     assert names_of(router, tv) == [A, B]
     if command != "learn":
         assert not router.answers("host", 4, B)
@@ -386,9 +388,9 @@ def test_commands_take_a_mac_address_and_say_who_else_gets_a_saved_name(router, 
     assert names_of(router, tv) == names_of(router, pc) == [A]
     assert "default/tv" in router.run("endpoints", "show", tv.mac.upper())
     assert "default/tv" in router.run("why", B, "-e", tv.mac)
-    assert "get it too: default/tv" in router.run("allow", B, "-e", "lan", "--save")
+    assert f"holds for {tv.mac} (default/tv), 10.1.0.0/24" in router.run("allow", B, "-e", "lan", "--save")
     assert names_of(router, tv) == [A, B]
-    assert "get it too" not in router.run("allow", C, "-e", tv.mac, "--save")
+    assert "it holds for" not in router.run("allow", C, "-e", tv.mac, "--save")
     assert (names_of(router, tv), names_of(router, pc)) == ([A, B, C], [A, B])
 
 

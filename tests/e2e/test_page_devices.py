@@ -67,6 +67,22 @@ def make_rule(board, name, section="refused"):
     return board.page.locator("#answer").text_content()
 
 
+@pytest.mark.parametrize("is_saved", [False, True])
+def test_the_buttons_of_a_refusal_are_for_the_device_that_it_names(board, is_saved):
+    board.start(SHORT_NETWORK + ALLOW_OPEN, endpoints="")
+    board.open()
+    board.requests_so_far()
+    assert not board.reaches("www.shut.test")
+    board.row("refused", "www.shut.test").get_by_text("kitchen").wait_for()
+    if is_saved:
+        assert "Let machine-10-1-0-5 reach" in make_rule(board, "www.shut.test")
+        board.act_and_close("Save")
+    else:
+        board.button("refused", "www.shut.test", "Allow 10 min").click()
+        board.page.get_by_text("10.1.0.5 may reach www.shut.test").wait_for()
+    assert board.who_reaches("www.shut.test") == ["client"]
+
+
 def make_endpoint(board, address, name):
     board.button("clients", address, "Make an endpoint").click()
     board.page.locator("#name").fill(name)

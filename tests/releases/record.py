@@ -27,6 +27,7 @@ RECORDINGS = {
     "formats_of_0_10.py": "0.10-formats.json",
     "formats_of_0_13.py": "0.13-formats.json",
     "formats_of_0_14.py": "0.14-formats.json",
+    "formats_of_0_15.py": "0.15-formats.json",
 }
 
 

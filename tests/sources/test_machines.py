@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
-from helpers.policies.machine_walk import NAMES, Machine
+from helpers.policies.machine_walk import NAMES
 from helpers.policies.paper_router import REPEATER, paper_router
 from helpers.router.home import document, native
 
@@ -361,7 +361,8 @@ def test_the_sets_of_a_new_name(files, expected, shared_with):
 
 
 def grant(router, address):
-    router.grant(Machine("", int(address.split(".")[1]), int(address.split(".")[3]), None), "granted.test")
+    """Give a grant to the whole endpoint that has an address."""
+    router.run(router.rules.grants.add(router.endpoint_at(address).key, "granted.test", None, 600, "test"))
 
 
 def grantees(router, *addresses):

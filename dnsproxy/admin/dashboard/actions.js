@@ -126,7 +126,7 @@ function showGrants(grants) {
   offerRows("grants", grants.map(each => ({
     key: `${each.number} ${referenceTo(each["endpoint-id"])}`, source: {...each, endpoint: referenceTo(each["endpoint-id"])},
     name: grantName(each), about: `made by ${each.by}`,
-    who: short(each["endpoint-id"] ?? "all endpoints"), left: `${Math.ceil(each.seconds / 60)} min`,
+    who: each.machine ?? short(each["endpoint-id"] ?? "all endpoints"), left: `${Math.ceil(each.seconds / 60)} min`,
     data: {draftable: Boolean(each["endpoint-id"] && nameOf(each))},
   })), {most: Infinity});
 }

@@ -2,13 +2,17 @@
 
 let endpoints = [], clients = [];
 let hostnames = new Map();  // by address; null for a device without a name
-let wide = new Set();       // the keys of endpoints that stand for many devices
+let wide = new Set();       // the keys of endpoints that stand for many devices, or for one without a name
+let crowded = new Set();    // the keys of those of which a request can single out one machine
 let searchWords = new Map();   // the addresses and host names of each endpoint, by its key
 let references = new Map();    // likewise
 
 // A row with a button names its endpoint by a reference, and hands that on to its dialogs. If the name goes to another
 // device, the row ends, and the daemon refuses whatever is still sent for it.
 const referenceTo = key => references.get(key) ?? key;
+
+// The buttons of a refusal are for the device that its line names. Without one, they are for the endpoint.
+const recipientOf = ({endpoint, client}) => client && crowded.has(endpoint) ? client : referenceTo(endpoint);
 
 function takeDevices(lists) {
   forgetFormerClients(lists.endpoints);
@@ -18,8 +22,9 @@ function takeDevices(lists) {
   searchWords = new Map(endpoints.map(each => [each["endpoint-id"], [...each.addresses, ...each.neighbours]]));
   for (const client of lists.clients) if (client["has-own-endpoint"]) searchWords.get(client["endpoint-id"])?.push(client.hostname);
   references = new Map(endpoints.map(each => [each["endpoint-id"], each.reference]));
+  crowded = new Set(endpoints.filter(each => each["has-many-machines"]).map(each => each["endpoint-id"]));
   const isNetwork = address => /\/\d+$/.test(address) && !address.endsWith(address.includes(":") ? "/128" : "/32");
-  wide = new Set(endpoints.filter(each => each.addresses.some(isNetwork)).map(each => each["endpoint-id"]));
+  wide = new Set(endpoints.filter(each => each.machine || each.addresses.some(isNetwork)).map(each => each["endpoint-id"]));
 }
 
 // The name of an endpoint can go to another device, which must not seem to have asked for the former one's names.
@@ -32,7 +37,7 @@ function forgetFormerClients(present) {
 
 // Return the name for the sender of an event: its own endpoint's, its own, or its address.
 function whoIs({endpoint, client, isOfFormerClient}) {
-  if (!client || (endpoint && !wide.has(endpoint) && !isOfFormerClient)) return short(endpoint);
+  if (!client || (endpoint && !wide.has(endpoint) && !crowded.has(endpoint) && !isOfFormerClient)) return short(endpoint);
   return hostnames.get(client) || client;
 }
 

@@ -128,7 +128,7 @@ function showRefusals() {
   const total = found.length + (lastList.text === searchText() ? lastList.unlisted : 0);
   setText($("refused-count"), found.length > LINES ? `the last ${LINES} of ${total.toLocaleString()}` : found.length || "");
   const rows = found.map(([each, variants]) => ({
-    key: `${referenceTo(each.endpoint)} ${each.target}`, source: {...each, endpoint: referenceTo(each.endpoint)},
+    key: `${referenceTo(each.endpoint)} ${each.target}`, source: {...each, endpoint: recipientOf(each)},
     target: plain(question(each).target), about: each.target,
     count: `${each.count > 1 ? `${each.count.toLocaleString()} ${each.name ? "queries" : "attempts"} · ` : ""}${ago(each.last)}`,
     reason: [askerOf(each), sentBy(each), reasonOf(each), !each.name && isDenied(each) && "a rule denies it", alsoAsked(variants)].filter(Boolean).join(" · "),
@@ -139,7 +139,7 @@ function showRefusals() {
   offerRows("refused", rows, {partial: lastList.unlisted > 0, total});
 }
 
-// A rule would be for the whole endpoint, so the line names it beside the device that asked last.
+// The line names the device that asked last, and its endpoint, whose other devices may have asked too.
 function askerOf(refusal) {
   const endpoint = short(refusal.endpoint), device = whoIs(refusal);
   return device === endpoint ? endpoint : `${device} (${endpoint})`;

@@ -32,6 +32,7 @@ from dnsproxy.rules.default_sets import DefaultSets, default_sets
 from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.rules.groups import PRIVATE
 from dnsproxy.rules.own_sets import restricting_sets
+from dnsproxy.rules.singling import is_one_machine
 from dnsproxy.sources import inputs
 from dnsproxy.sources.docker import labels
 from dnsproxy.sources.inside import inside_prefixes
@@ -353,9 +354,13 @@ class _Steps:
 
     def _newly_restricted(self, policy: Policy) -> list[str]:
         """Return the other endpoints among its clients that the new `policy` is the first to restrict."""
-        if not self.endpoint.selector_values:
+        if is_one_machine(self.endpoint) and not self.endpoint.selector_values:
             return []
         others = (each for each in self.running() if each.key != self.endpoint.key)
+        if (
+            not self.endpoint.selector_values
+        ):  # It has no other clients than the machines that are singled out.
+            others = (each for each in others if each.origin == self.endpoint.key)
         free = (each for each in others if not self.policy.selection(each).is_enforced)
         return sorted(each.key for each in free if policy.selection(each).is_enforced)
 

@@ -7,6 +7,7 @@ import json
 import random
 from dataclasses import dataclass, field
 from ipaddress import ip_network
+from itertools import product
 
 NAMES = ["a.test", "b.test", "c.test"]
 LINKS, TUNNEL = (1, 2), 3
@@ -24,13 +25,24 @@ class Machine:
         return f"10.{self.link}.0.{self.number}" if version == 4 else f"fd00:{self.link}::{self.number:x}"
 
 
-@dataclass
+@dataclass(eq=False)
 class Listing:
     """A short file, or an Endpoint with the one long policy that selects it. `rules` may then be empty."""
 
     clients: list[str]
     rules: dict
     is_endpoint: bool = False
+
+
+@dataclass
+class Gift:
+    """A granted or saved name. It is for a `file`, or for the `machine` that had an `address` at the time."""
+
+    name: str
+    is_saved: bool
+    file: Listing | None = None
+    machine: Machine | None = None
+    address: str = ""
 
 
 # -- the model
@@ -79,6 +91,14 @@ def is_restricted(machine, listings):
     return any(map(enforces, policies_of(machine, listings)[0]))
 
 
+def has_gift(machine, listings, gift):
+    """Tell whether a restricted machine has a name. None where that depends on how the machine is known."""
+    if gift.file is not None:
+        return any(each is gift.file for each in policies_of(machine, listings)[0])
+    is_same, is_at_address = machine is gift.machine, machine.address() == gift.address
+    return is_same if is_same == is_at_address else None
+
+
 # -- the walk
 
 
@@ -117,6 +137,7 @@ class Walk:
         self.new_names = (f"n{number}.test" for number in range(1000))
         self.saved = []  # the names that were saved
         self.granted = []
+        self.gifts = []  # those since the last edit
         self.steps = []
 
     def files(self):
@@ -181,10 +202,12 @@ class Walk:
         """Write the files. The saved ones go, since they would outlast the policies of the model."""
         for path in router.policies.glob("allowed_*"):
             path.unlink()
+        self.gifts = []
         router.edit(self.files())
 
     def reorder(self, router):
         router.edit(self.files())  # This takes out a name that was saved in one of them.
+        self.gifts = [gift for gift in self.gifts if not gift.is_saved]
         before = router.endpoints(), self._further_names(router, self.saved + self.granted)
         for listing in self.listings.values():
             self.rolls.shuffle(listing.clients)
@@ -214,12 +237,38 @@ class Walk:
         self._allow(router, router.grant, self.granted)
 
     def _allow(self, router, command, given):
-        restricted = [each for each in self._present() if is_restricted(each, self.listings.values())]
-        if restricted:
+        if not (restricted := self._restricted()):
+            return
+        machine, gift = self.rolls.choice(restricted), Gift(next(self.new_names), given is self.saved)
+        whole, _ = policies_of(machine, self.listings.values())
+        files = [name for name, each in self.listings.items() if not each.is_endpoint and each in whole]
+        if files and self.rolls.random() < 0.4:
+            name = self.rolls.choice(files)
+            gift.file = self.listings[name]
+            assert command(name, gift.name)
+        elif self._command_for(machine, lambda text: command(text, gift.name)):
+            gift.machine, gift.address = machine, machine.address()
+        given.append(gift.name)
+        self.gifts.append(gift)
+
+    def audit(self, router):
+        if restricted := self._restricted():
             machine, name = self.rolls.choice(restricted), next(self.new_names)
-            command(machine, name)
-            assert router.resolves(machine, 4, name)
-            given.append(name)
+            audited = [machine] if self._command_for(machine, router.audit) else []
+            assert [each for each in restricted if router.resolves(each, 4, name)] == audited
+            others = (each for each in restricted if each.mac and each not in audited)
+            assert not any(router.resolves(each, 6, name) for each in others)
+            router.end_audits()
+            assert not router.resolves(machine, 4, name)
+
+    def _command_for(self, machine, command):
+        """Run a command with one of a machine's addresses. It may be refused only behind the repeater."""
+        is_done = command(self.rolls.choice([machine.address(), machine.mac or machine.address()]))
+        assert is_done or (machine.mac is None and machine.link != TUNNEL)
+        return is_done
+
+    def _restricted(self):
+        return [each for each in self._present() if is_restricted(each, self.listings.values())]
 
     def _present(self):
         return [machine for machine in self.machines if machine.is_on]
@@ -245,6 +294,14 @@ class Walk:
                         assert not router.connects(machine, version, name), f"{what} over IPv{version}"
                 if expected and machine.mac and not self._may_keep_network(machine):
                     assert router.resolves(machine, 6, name), f"{what} over IPv6"
+        self._check_gifts(router)
+
+    def _check_gifts(self, router):
+        for machine, gift in product(self._restricted(), self.gifts):
+            expected = has_gift(machine, self.listings.values(), gift)
+            for version in (4, 6) if machine.mac else (4,):
+                has_name = router.resolves(machine, version, gift.name)
+                assert expected in (None, has_name), f"{machine} and {gift} over IPv{version}"
 
     def _may_keep_network(self, machine):
         """A guess lifts no policy, so an Endpoint that refuses nothing has that of a wider one in IPv6."""
@@ -256,7 +313,7 @@ class Walk:
     def take(self, router, steps):
         """Take some steps, and check the result of each."""
         choices = [self.write_file] * 4 + [self.move] * 3 + [self.write_endpoint] * 2
-        choices += [self.remove, self.reorder, self.restart, self.save, self.grant]
+        choices += [self.remove, self.reorder, self.restart, self.audit, *[self.save, self.grant] * 2]
         for _ in range(steps):
             step = self.rolls.choice(choices)
             self.steps.append(step.__name__)

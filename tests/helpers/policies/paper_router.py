@@ -1,7 +1,7 @@
 """The rules of a router with two links and a tunnel, whose neighbour table and routes the test writes."""
 
 import asyncio
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from ipaddress import ip_address, ip_network
 from itertools import count
 from math import inf
@@ -9,11 +9,14 @@ from unittest.mock import patch
 
 from dnsproxy import config
 from dnsproxy.daemon import last_machines
-from dnsproxy.explain.entries import saving
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.explain.entries import recipients, saving
 from dnsproxy.linux import neighbours, routes
+from dnsproxy.rules.clients import from_text
 from dnsproxy.rules.whereabouts import Link
 from dnsproxy.sources import inputs, machines, sightings
 from dnsproxy.sources.files import load_documents
+from dnsproxy.sources.grants import AUDIT
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.wire import names
 from helpers.policies.machine_walk import LINKS, TUNNEL, endpoint_document
@@ -150,17 +153,43 @@ class PaperRouter:
     def endpoint_at(self, address):
         return self.rules.force.endpoints.find(ip_address(address).packed)
 
-    def grant(self, machine, name):
-        self.run(self.rules.grants.add(self.endpoint_at(machine.address()).key, name, None, 600, "test"))
+    def recipient(self, text):
+        """Return whom a command means by the name of a file or by an address, or None if it refuses."""
+        force, macs = self.rules.force, {address: mac for address, (mac, _) in self.table.items()}
+        if text[0].isalpha() and ":" not in text:
+            return recipients.by_name(force.endpoints, force.policy, text)
+        with suppress(DnsproxyError):
+            return recipients.by_address(
+                force.endpoints, from_text(text), macs, self.rules.machines.shared_macs
+            )
 
-    def save(self, machine, name):
-        self.save_at(machine.address(), name)
+    def grant(self, text, name):
+        if who := self.recipient(text):
+            key, reach = who.for_grant()
+            self.run(self.rules.grants.add(key, name, None, 600, "test", reach=reach))
+            self.settle()
+        return who
+
+    def audit(self, text):
+        return self.grant(text, AUDIT)
+
+    def end_audits(self):
+        for grant in [each for each in self.rules.grants if each.is_audit]:
+            self.run(self.rules.grants.revoke(grant, "test"))
+
+    def save(self, text, name):
+        return (who := self.recipient(text)) and self._save(who, name)
 
     def save_at(self, address, name):
+        """Save a name for the whole endpoint that has an address."""
+        return self._save(recipients.Recipient(self.endpoint_at(address)), name)
+
+    def _save(self, who, name):
         """Take the steps of `allow --save`."""
         texts = dict(inputs.policies(self.settings))
-        table = last_machines.as_in_daemon(*inputs.load(list(texts.items()), self.settings), self.settings)
-        endpoint = table.claims[self.endpoint_at(address).key]
+        loaded = inputs.load(list(texts.items()), self.settings)
+        table = last_machines.as_in_daemon(*loaded, self.settings, self.rules.grants.machines())
+        endpoint = who._replace(endpoint=table.claims[who.endpoint.key]).as_endpoint()
         policy = saving.load(self.settings, texts, table.endpoints)
         change = saving.change_for([(saving.read_entry(name)[0], "")], texts, policy, endpoint, self.policies)
         change.path.write_text(change.after)

@@ -159,11 +159,25 @@ class TwoLinks(Home):
     def remove(self, name):
         assert "removed" in self.run("endpoints", "remove", name)
 
-    def grant(self, machine, name):
-        self.run("allow", name, "-e", machine.address(), "--for", "1h")
+    def grant(self, text, name):
+        return self._succeeds("grant ", "allow", name, "-e", text, "--for", "1h")
 
-    def save(self, machine, name):
-        assert "saved:" in self.run("allow", name, "-e", machine.address(), "--save")
+    def save(self, text, name):
+        return self._succeeds("saved:", "allow", name, "-e", text, "--save")
+
+    def audit(self, text):
+        return self._succeeds("auditing", "audit", text)
+
+    def _succeeds(self, expected, *words):
+        """Run a command that may fail for only one reason: its machine cannot part from the others."""
+        output = self.run(*words)
+        assert expected in output or "cannot be told apart" in output, output
+        return expected in output
+
+    def end_audits(self):
+        for grant in self.admin("GET", "/v1/grants"):
+            if grant.get("audit"):
+                self.admin("DELETE", f"/v1/grants/{grant['number']}")
 
     def endpoints(self):
         """Return the names of the endpoints. Their addresses include those that were only found."""

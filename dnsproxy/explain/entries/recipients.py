@@ -1,0 +1,164 @@
+"""Whom a command means by what the user has typed, and the words that tell who gets its result.
+
+    an address or a MAC address   that machine alone, which is singled out if need be (rules/singling.py)
+    the name of a short file      all restricted machines that get the file (sources/reach.py)
+    any other name                that endpoint
+
+For example, lan.yaml lists 10.1.0.0/24, and the neighbour table has 10.1.0.5 and fd00::5 at one MAC address.
+All three mean the machine 10.1.0.5, since a machine has one IPv4 address, but changing IPv6 addresses.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ipaddress import ip_network
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.rules.clients import as_text, file_value
+from dnsproxy.rules.endpoints import CLIENT_LABEL, Endpoint, Surroundings
+from dnsproxy.rules.singling import endpoint_for, is_one_machine, macs_of_document
+from dnsproxy.sources.reach import Reach, short_files
+from dnsproxy.wire import addresses
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+
+    from dnsproxy.rules.clients import Client
+    from dnsproxy.rules.endpoints import EndpointTable
+    from dnsproxy.rules.policy import Policy
+    from dnsproxy.rules.statements import Statement
+
+_SHOWN: Final = 5  # endpoints in a note, and clients of each
+
+
+class Recipient(NamedTuple):
+    """An endpoint in force, or one `machine` of it that is still to be singled out, or a `file` of it."""
+
+    endpoint: Endpoint
+    machine: Client | None = None
+    file: Statement | None = None
+
+    def for_grant(self) -> tuple[str, Reach]:
+        """Return the key and the reach of a grant for this recipient."""
+        if self.machine is not None:
+            return self.as_endpoint().key, Reach(machine=as_text(self.machine))
+        if self.file is None:
+            return self.endpoint.key, Reach()
+        is_own = self.endpoint.short_file == self.file.name
+        return (self.endpoint if is_own else self.as_endpoint()).key, Reach.of_file(self.file)
+
+    def as_endpoint(self) -> Endpoint:
+        """Return an endpoint whose saved policy would be for exactly this recipient."""
+        if self.machine is not None:
+            return endpoint_for(self.machine, self.endpoint)
+        if self.file is None or file_value(self.file.name) in self.endpoint.selector_values:
+            return self.endpoint
+        assert self.file.clients is not None
+        name = self.file.name
+        values = [*dict.fromkeys(map(as_text, self.file.clients.machines)), file_value(name)]
+        whole = Endpoint("default", name, {CLIENT_LABEL: ",".join(values)}, (), short_file=name)
+        return replace(whole, surroundings=Surroundings(frozenset([file_value(name)]), ()))
+
+
+def by_address(
+    table: EndpointTable, client: Client, neighbours: Mapping[bytes, bytes], shared: Container[bytes]
+) -> Recipient | None:
+    """Return the machine with an IP or MAC address, if it has an endpoint. DnsproxyError if it cannot part.
+
+    `neighbours` has the MAC address of each packed address. The `shared` ones stand for several machines.
+    """
+    if isinstance(client, bytes):
+        mac, owner = client, table.claims.get(client)
+        if owner is None or mac not in owner.written_macs:
+            address = _address_of(table, mac, neighbours)
+            return by_address(table, ip_network(address), neighbours, shared) if address else None
+    else:
+        address = client.network_address.packed
+        mac, owner = neighbours.get(address, b""), table.find(address)
+    if owner is None:
+        return None
+    if is_one_machine(owner):
+        return Recipient(owner)
+    if macs_of_document(owner):
+        raise cannot_part(client, owner, "its Endpoint has `macs`, which count as one machine")
+    if mac in owner.written_macs:
+        return Recipient(owner, mac)
+    if mac in shared:
+        raise cannot_part(client, owner, f"other machines send with its MAC address {mac.hex(':')} too")
+    in_ipv4 = [each for each, other in neighbours.items() if other == mac and len(each) == 4]
+    if len(in_ipv4) == 1 and (of_ipv4 := table.find(in_ipv4[0])) and of_ipv4.family == owner.key:
+        return Recipient(of_ipv4) if of_ipv4.machine else Recipient(owner, ip_network(in_ipv4[0]))
+    return Recipient(owner, client)
+
+
+def _address_of(table: EndpointTable, mac: bytes, neighbours: Mapping[bytes, bytes]) -> bytes | None:
+    """Return the address of a MAC address that no file lists. DnsproxyError if it has several in IPv4."""
+    own = sorted((address for address, other in neighbours.items() if other == mac), key=_ipv4_first)
+    if len(in_ipv4 := [address for address in own if len(address) == 4]) > 1:
+        listed = ", ".join(map(addresses.to_text, in_ipv4[:_SHOWN]))
+        raise DnsproxyError(f"{mac.hex(':')} may stand for several machines: choose one of {listed}")
+    return next(filter(table.find, own), None)
+
+
+def _ipv4_first(address: bytes) -> tuple[int, bytes]:
+    return len(address), address  # Link-local addresses, which begin with fe80, come last.
+
+
+def cannot_part(client: Client, endpoint: Endpoint, reason: str) -> DnsproxyError:
+    """Return the error for a machine that has to stay with the others of its endpoint."""
+    return DnsproxyError(
+        f"{as_text(client)} cannot be told apart from the other clients of {endpoint.key}, since {reason}. "
+        f"If you mean all of them, give {endpoint.key} in place of the address"
+    )
+
+
+def by_name(table: EndpointTable, policy: Policy, text: str) -> Recipient | None:
+    """Return the short file that a text names, with an endpoint that gets it."""
+    files, named = short_files(policy.statements), table.named(text)
+    if named is None:  # Other files may hold all its clients.
+        file = files.get(text.removeprefix("default/"))
+        getting = (each for each in table.endpoints[1:] if file and policy.gives_whole(file, each))
+        return next((Recipient(each, file=file) for each in getting), None)
+    stands_for_file = named.name == named.short_file or file_value(named.short_file) in named.selector_values
+    return Recipient(named, file=files.get(named.short_file)) if stands_for_file else None
+
+
+def describe(
+    policy: Policy, endpoints: Sequence[Endpoint], file: Statement | None, reached: Sequence[Endpoint]
+) -> Iterator[str]:
+    """Yield for which clients something holds, and which it leaves out of a file or an endpoint.
+
+    Nothing is yielded in the plain case, where one endpoint has them all.
+    """
+    keys = {each.key for each in reached}
+    left_out = [
+        each
+        for each in endpoints
+        if each.key not in keys and (each.origin in keys or _is_client_of(policy, file, each))
+    ]
+    if len(reached) > 1 or left_out:
+        yield f"it holds for {_with_clients(reached)}"
+    if left_out:
+        yield f"it leaves out {_with_clients(left_out)}: to include one, repeat the command with its address"
+
+
+def _is_client_of(policy: Policy, file: Statement | None, endpoint: Endpoint) -> bool:
+    # A machine that is restricted by its MAC address may have only a copy with the restrictions of the file.
+    return file is not None and any(each.place == file.place for each in policy.selecting(endpoint))
+
+
+def _with_clients(endpoints: Sequence[Endpoint]) -> str:
+    texts = []
+    for endpoint in endpoints:
+        if endpoint.is_host:
+            texts.append(endpoint.key)
+        elif endpoint.written_clients:
+            texts.append(f"{_shortened(map(as_text, endpoint.written_clients))} ({endpoint.key})")
+    return _shortened(texts) or "no client"
+
+
+def _shortened(texts: Iterable[str]) -> str:
+    listed = list(texts)
+    more = f" and {len(listed) - _SHOWN} more" if len(listed) > _SHOWN else ""
+    return ", ".join(listed[:_SHOWN]) + more

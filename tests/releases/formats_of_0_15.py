@@ -1,0 +1,74 @@
+"""The formats that came after 0.14.0, each with a writer and a reader, as in formats.py."""
+
+import asyncio
+from ipaddress import ip_address, ip_network
+
+from releases import formats
+from releases.formats_of_0_14 import FIRST, SECOND, _grants
+from releases.later_files import _files, _folder, _settings
+from releases.later_state import _to_rows, _to_texts
+from structlog.testing import capture_logs
+
+from dnsproxy.explain.entries import saving
+from dnsproxy.explain.entries.recipients import Recipient
+from dnsproxy.rules.clients import as_text
+from dnsproxy.sources.files import load_documents
+from dnsproxy.sources.grants import AUDIT
+from dnsproxy.sources.reach import Reach
+from dnsproxy.wire.names import from_text
+
+NETWORK = {"policies.d/lan.yaml": "clients: [10.0.0.0/8]\nallow: [www.test]\n"}
+
+
+def _loaded(files):
+    with _folder(files) as root:
+        return load_documents(_settings(root))
+
+
+def write_reach():
+    rows, loaded = {}, _loaded(NETWORK)
+    grants, (file,) = _grants(rows, loaded.endpoints), loaded.policy.statements
+    with capture_logs():
+        asyncio.run(grants.add("default/machine", AUDIT, None, 600, "root", reach=Reach(machine="10.1.0.5")))
+        asyncio.run(grants.revoke(*grants, "root"))
+        asyncio.run(
+            grants.add("default/machine", "a.test", None, 600, "root", reach=Reach(machine="10.2.0.5"))
+        )
+        asyncio.run(grants.add("default/lan", "b.test", None, 600, "root", reach=Reach.of_file(file)))
+    return _to_texts(rows)
+
+
+def read_reach(stored):
+    grants = _grants({}, _loaded(NETWORK).endpoints)
+    grants.restore(_to_rows(stored))
+    yield from (f"{as_text(machine)} is singled out" for machine in grants.machines())
+    for grant in grants:
+        reach = grants.reach_of(grant)
+        yield f"{grant.name} is for {reach.machine or reach.file}"
+
+
+def write_saved_for_a_machine():
+    with _folder(NETWORK) as root:
+        loaded, folder = load_documents(_settings(root)), root / "policies.d"
+        texts = {str(path): path.read_text() for path in folder.iterdir()}
+        entries = [(saving.read_entry("saved.test")[0], saving.COMMENT)]
+        endpoint = Recipient(loaded.endpoints.find(FIRST), ip_network(FIRST)).as_endpoint()
+        change = saving.change_for(entries, texts, loaded.policy, endpoint, folder)
+        change.path.write_text(change.after)
+        return _files(root, "policies.d/*")
+
+
+def read_saved_for_a_machine(stored):
+    loaded = _loaded(stored)
+    for address in FIRST, SECOND:
+        verdict = loaded.policy.view(loaded.endpoints.find(address)).verdict(from_text("saved.test"))
+        yield f"{ip_address(address)} may ask: {verdict.allowed}"
+
+
+FORMATS = {
+    "grant-reach": (write_reach, read_reach),
+    "a saved policy for a machine": (write_saved_for_a_machine, read_saved_for_a_machine),
+}
+
+if __name__ == "__main__":
+    formats.print_samples(FORMATS)
