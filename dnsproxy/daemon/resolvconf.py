@@ -167,6 +167,14 @@ def all_servers(config: Config, local: Collection[bytes]) -> list[ServerAddress]
     return list(dict.fromkeys((*default_servers(config, local).servers, *routed)))
 
 
+def server_addresses(config: Config, local: Collection[bytes]) -> set[bytes]:
+    """Return the packed addresses of the default servers, or none if the files have none at present."""
+    try:
+        return {from_text(server.address) for server in default_servers(config, local).servers}
+    except DocumentError:
+        return set()
+
+
 def resolver_users(config: Config) -> tuple[int, ...]:
     """Return the user IDs of `firewall.resolver_users`, apart from the users that do not exist yet."""
     found, _unknown = look_up_resolver_users(config)

@@ -468,6 +468,8 @@ def _octets(each: Field, value: str) -> bytes:
     if value.startswith('"'):  # the name of an interface; with a star, its beginning
         name = value.strip('"').encode()
         return name[:-1] if name.endswith(b"*") else name.ljust(each.octets, b"\0")
+    if each is FIELDS["ether saddr"]:
+        return bytes.fromhex(value.replace(":", ""))
     if "." in value or ":" in value:
         return addresses.from_text(value)
     number = int(value) if value.isdigit() else sum(each.values[word] for word in value.split(","))

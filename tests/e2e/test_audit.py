@@ -128,7 +128,7 @@ def test_public_names_with_the_routers_own_address(home):
         assert "is over, even if another of its policies has `mode: audit`" in said
         assert job() == (OWN_LAN, OWN_LAN, True)
         assert not connects(home.app, BY_UPSTREAM)
-        assert dig(home.guest, PROXY, "photos.home.example") == ""
+        assert dig(home.guest, PROXY, "photos.home.example") == OWN_LAN
 
 
 @pytest.mark.parametrize("allowed", [(), ("photos.home.example:443",)], ids=["new", "allowed already"])
@@ -325,7 +325,9 @@ def test_a_resolver_can_ask_many_servers(home):
 def test_beside_an_enforced_block_list_audit_mode_uses_the_upstream_servers(home):
     start(home, audit() + document("EgressPolicy", "block", endpointSelector={}, deny=["ads.test"]))
     assert ask(home.app, "www.good.test", RED) == BY_UPSTREAM
-    assert dig(home.app, PROXY, "photos.home.example") == ""
+    assert dig(home.app, PROXY, "photos.home.example") == OWN_LAN
+    assert f'{{name: "photos.home.example", ports: [], cidrs: ["{OWN_LAN}"]}}' in learn(home, "--apply")
+    assert dig(home.app, PROXY, "photos.home.example") == OWN_LAN
 
 
 def test_a_record_is_updated_and_checked_at_the_same_server(home):

@@ -230,23 +230,6 @@ def test_an_upstream_server_inside(bridged, program, upstream):
         assert f"clients on br0 can ask {PIHOLE} directly" in said
 
 
-def test_the_advice_works_for_an_upstream_server_under_the_block_list_of_its_network():
-    with make_home() as home:
-        home.dnsmasq(home.pihole, PIHOLE, forward=RED)
-        house = home.policies / "house.yaml"
-        house.write_text("clients: [10.10.0.0/24]\ndeny: [ads.test]\n")
-        home.apply(APP, upstream={"servers": [PIHOLE], "attempt": 0.1, "timeout": 0.5})
-        assert ask(home.app, "before.good.test", PROXY) == "SERVFAIL"
-        said = " ".join(home.dnsproxy("check", "--config", home.config).stdout.split())
-        assert f"in {house}, list only addresses and networks that leave {PIHOLE} out" in said
-
-        house.write_text("clients: [10.10.0.0/27]\ndeny: [ads.test]\n")
-        home.admin("POST", "/v1/reload")
-        assert "loop" not in home.dnsproxy("check", "--config", home.config).stdout
-        wait_for(lambda: ask(home.app, "after.good.test", PROXY) == BY_RED, "the end of the loop")
-        assert ask(home.guest, "ads.test", PROXY) == "NXDOMAIN"
-
-
 def test_a_loop_is_called_a_loop():
     with make_home() as home:
         home.dnsmasq(home.pihole, PIHOLE, forward=PROXY)

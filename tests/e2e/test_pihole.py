@@ -110,15 +110,12 @@ def test_the_answer_of_a_private_second_server_is_replaced_when_the_pihole_is_ba
 # --- the recipe for a VPN
 
 
-def follow_vpn_recipe(home, *, labels_pihole=True, policy=""):
+def follow_vpn_recipe(home, *, policy=""):
     """Add the recipe to a router as `init router` sets it up. `app` and `guest` have Endpoints already."""
     recipe = "---\n".join(blocks(VPN, "yaml")).replace("10.1.0.", "10.10.0.").replace("fd00:1::", "fd10::")
     recipe = recipe.replace("10.3.0.0/24", "10.10.0.64/26")
-    if not labels_pihole:
-        recipe = recipe.replace("pihole, labels: {route: direct}", "pihole")
     home.router.run("nft", "-f", "-", stdin=block(VPN, "nft"))
-    upstream = {"servers": [PIHOLE]} | ({} if labels_pihole else {"attempt": 0.1, "timeout": 0.5})
-    home.apply(recipe + policy, upstream=upstream, dns={"intercept": "selected"})
+    home.apply(recipe + policy, upstream={"servers": [PIHOLE]}, dns={"intercept": "selected"})
 
 
 def is_routed(home, address):
@@ -152,10 +149,3 @@ def test_the_vpn_recipe_opens_nothing_for_a_restricted_device(home):
     assert ask(home.app, "video.example.com", PROXY) == "NXDOMAIN"
     assert ask(home.app, "other.example.com", PROXY) == "NXDOMAIN"
     assert not connects(home.app, BY_RED)
-
-
-@pytest.mark.parametrize(("labels_pihole", "outcome"), [(True, BY_RED), (False, "SERVFAIL")])
-def test_the_label_keeps_the_queries_of_the_pihole_from_looping(home, labels_pihole, outcome):
-    start_pihole(home)
-    follow_vpn_recipe(home, labels_pihole=labels_pihole)
-    assert ask(home.guest, "video.example.com", PROXY) == outcome

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.explain.entries import homes, proposal
 from dnsproxy.explain.why import causes
+from dnsproxy.rules import upstream_queries
 from dnsproxy.rules.destinations import (
     can_keep,
     destination,
@@ -15,7 +16,7 @@ from dnsproxy.rules.destinations import (
     is_selected,
     passes,
 )
-from dnsproxy.wire.addresses import DNS_PORT, to_text
+from dnsproxy.wire.addresses import DNS_PORT, is_public, to_text
 
 if TYPE_CHECKING:
     from dnsproxy.rules.endpoints import Endpoint
@@ -41,6 +42,9 @@ def interception(
         return None
     if goes_direct(force, endpoint, server):
         return None
+    exempt = _upstream_servers_in(force, endpoint)
+    if exempt and not endpoint.is_wide and exempt.issuperset(endpoint.single_addresses):
+        return None
     found, address = destination(force, endpoint, server, protocol), to_text(server)
     advice = f"dnsproxy why NAME -e {endpoint.key}   # is a name allowed?"
     by_port = None if found.server else destination_by_port(force, endpoint, server, protocol)
@@ -60,7 +64,20 @@ def interception(
         )
     else:
         answer = f"the proxy answers what {endpoint.key} asks {address}, through the upstream servers"
+    if exempt:
+        example = to_text(min(sorted(exempt), key=len))  # an IPv4 address, if it has one
+        answer += f"; only the queries of the upstream server {example} pass untouched"
     return causes.Explanation(answer, advice, fine=True)
+
+
+def _upstream_servers_in(force: InForce, endpoint: Endpoint) -> set[bytes]:
+    """Return the addresses of an endpoint from which an upstream server asks other servers untouched."""
+    # `0.0.0.0/0` also has the servers on the internet, whose queries never come this way.
+    own = (
+        each for each in upstream_queries.senders(force).addresses if force.endpoints.find(each) is endpoint
+    )
+    inside = (each for each in own if not (is_public(each) and endpoint.includes_by_default(each)))
+    return {each for each in inside if not force.is_local(each) and upstream_queries.is_exempt(force, each)}
 
 
 def refused_transfer(policy: Policy, endpoint: Endpoint, zone: str) -> causes.Explanation:

@@ -10,7 +10,7 @@ from dnsproxy.install.doctor import hooks
 from dnsproxy.sources import inputs
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Collection, Iterable, Sequence
     from pathlib import Path
 
     from dnsproxy.config import Config
@@ -60,6 +60,8 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
         local = host.read()
         faults += host_addresses.errors(settings, policy.statements, local)
         notes += host_addresses.notes(policy.statements, local)
+        if settings.firewall.inside:
+            faults += _upstream_loops(settings, table, policy, local)
         if files.may_have_mistakes(settings, loaded):
             from dnsproxy.daemon import last_rules  # This import is slow, and most checks do without it.
 
@@ -70,6 +72,16 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
     faults += units.unknown_users(table)
     faults += capacity.problems(policy, table.endpoints, firewall=not settings or settings.firewall.governs)
     return CheckedFiles(selection.texts, table, policy, list(dict.fromkeys(faults)), notes)
+
+
+def _upstream_loops(
+    settings: Config, table: EndpointTable, policy: Policy, local: Collection[bytes]
+) -> Iterable[Problem]:
+    from dnsproxy.daemon.resolvconf import server_addresses
+    from dnsproxy.sources import upstream_loops
+
+    at_risk = upstream_loops.servers_at_risk(settings, server_addresses(settings, local))
+    return upstream_loops.errors(settings, table, policy, at_risk).values()
 
 
 def checked_settings(settings: Config) -> tuple[list[Problem], list[Problem]]:
