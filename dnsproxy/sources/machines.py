@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.linux import routes, rtnetlink
 from dnsproxy.rules.whereabouts import NOWHERE, Whereabouts
+from dnsproxy.sources import server_machines
 from dnsproxy.sources.other_version import Exposure, FoundMachines, with_additions
 from dnsproxy.sources.shared_macs import SharedMacs
 from dnsproxy.sources.sightings import Locator, NeighbourEntry
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from dnsproxy.linux.neighbours import Neighbours
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
+    from dnsproxy.rules.snapshot import ServerMachine
     from dnsproxy.sources.shared_macs import Proof
 
 _REMEMBERED: Final = 1_024  # found addresses that the neighbour table has forgotten
@@ -80,6 +82,9 @@ class Machines:
         self._searched: set[bytes] = set()  # the wanted addresses and the MAC addresses at the last look
         self._search_pauses: list[int] = []  # one for each search that is still to come
         self._next_search = 0.0  # monotonic seconds
+
+        self._servers: frozenset[bytes] = frozenset()  # the upstream servers on the inside links
+        self._server_machines: Mapping[bytes, ServerMachine] = {}  # as the rules in force have them
 
     # -- the neighbour table ----------------------------------------------------------------------------
 
@@ -221,12 +226,36 @@ class Machines:
             completed[endpoint] = in_force[endpoint] if is_unchanged else additions.given_to(endpoint)
         return completed
 
+    # -- the machines of upstream servers ---------------------------------------------------------------
+
+    def follow_servers(self, servers: Collection[bytes]) -> Mapping[bytes, ServerMachine]:
+        """Return the machines of the upstream servers for rules that come into force, and follow them."""
+        former, self._servers = self._servers, frozenset()
+        if self.inside and servers:
+            self._servers = server_machines.on_links(servers, self._read_routes())
+        for server in self._servers - former:
+            self.follow()
+            assert self._neighbours is not None
+            self._neighbours.search(server)  # Otherwise its first query could be quicker than our rules.
+        self._server_machines = self._find_server_machines()
+        return self._server_machines
+
+    def _find_server_machines(self) -> Mapping[bytes, ServerMachine]:
+        if not self._servers:
+            return {}
+        return server_machines.machines_of(
+            self._servers, self.present(), self._read_routes(), self._server_machines
+        )
+
     # -- keeping up -------------------------------------------------------------------------------------
 
     def investigate(self) -> bool:
-        """Ask the links what is still unclear. Return whether the exposed endpoints have other machines."""
+        """Ask the links what is still unclear. Return whether endpoints or servers have other machines."""
         if self._neighbours is None:
             return False
+        if self._find_server_machines() != self._server_machines:
+            self.news.set()  # The rest has its turn under the new rules.
+            return True
         if self._exposure is not None:
             self._search(self._neighbours, self._exposure)
             self._shared.update(self.found.suspects, self.present(), self._exposure.owner_of, time.time())
