@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import count
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from dnsproxy.rules.clients import as_text, file_value, machine_value, narrowest, prefix_lengths
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules.clients import Client
     from dnsproxy.rules.endpoints import Endpoint
+
+_IPV6_LINK: Final = 64  # the prefix length of a link
 
 # Endpoints are compared by identity, so each change of the rules has to yield the same objects.
 _endpoints: WeakValueDictionary[Hashable, Endpoint] = WeakValueDictionary()
@@ -56,6 +58,18 @@ def macs_of_document(endpoint: Endpoint) -> tuple[bytes, ...]:
     return () if endpoint.short_file else (endpoint.document or endpoint).written_macs
 
 
+def can_single_out(machine: Client, origin: Endpoint) -> bool:
+    """Tell whether an endpoint lists a machine or a network around it, and certainly has its policies.
+
+    An IPv6 network that is wider than a link may lose that link to the endpoint that has the link's IPv4.
+    A machine that was singled out from `::/0` would escape this endpoint.
+    """
+    written = (*origin.written_clients, *origin.singled_out)
+    if (claim := narrowest(machine, written, prefix_lengths(written))) is None:
+        return False
+    return isinstance(claim, bytes) or claim.version == 4 or claim.prefixlen >= _IPV6_LINK
+
+
 def single_out(
     endpoints: Sequence[Endpoint], machines: Collection[Client]
 ) -> tuple[dict[Endpoint, Endpoint], list[Endpoint]]:
@@ -67,7 +81,8 @@ def single_out(
     by_origin: dict[Endpoint, list[Client]] = {}
     for machine in sorted(machines, key=as_text):
         # A client without an endpoint is refused, and must stay so.
-        if (claim := narrowest(machine, owners, lengths)) is not None:
+        claim = narrowest(machine, owners, lengths)
+        if claim is not None and can_single_out(machine, owners[claim]):
             by_origin.setdefault(owners[claim], []).append(machine)
 
     replacements, made = {}, []

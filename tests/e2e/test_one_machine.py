@@ -2,6 +2,7 @@
 
 import json
 from contextlib import closing
+from select import select
 
 import pytest
 from helpers.patience import PATIENCE, wait_for
@@ -22,6 +23,7 @@ table inet TABLE {
     set IPV6 { type ipv6_addr; }
     chain mine {
         type filter hook forward priority filter;
+        ct state established,related accept
         iifname "x1" ip daddr @IPV4 accept
         iifname "x1" ip6 daddr @IPV6 accept
         iifname "x1" meta l4proto tcp reject with tcp reset
@@ -49,6 +51,12 @@ def use_own_rules(router, table="mine", ipv4="allowed4", ipv6="allowed6"):
     router.router.run("nft", "-f", "-", stdin=rules)
 
 
+def restrict_network(router, has_own_rules):
+    if has_own_rules:
+        use_own_rules(router)
+    router.edit({"lan.yaml": short(*LAN, allow=[A], **({"set": SETS} if has_own_rules else {}))})
+
+
 def who_gets(router, name, versions=(4, 6)):
     """Return the machines that can resolve a name and connect to it, which must be so in each IP version."""
     found = [[each.name for each in (TV, PC) if router.resolves(each, version, name)] for version in versions]
@@ -56,14 +64,28 @@ def who_gets(router, name, versions=(4, 6)):
     return found[0]
 
 
-def passes(router, client, server):
+def is_cut(client, server):
+    try:
+        client.send(b"x")
+        readable, _, _ = select([client, server], [], [], PATIENCE)
+        readable[0].recv(1)
+    except ConnectionError:
+        return True
+    return False
+
+
+def passes(client, server):
     client.send(b"x")
     return server.recv(1) == b"x"
 
 
-@pytest.mark.parametrize("typed", [TV.address(), TV.address(6), TV.mac])
-def test_a_grant_is_for_one_machine_in_both_versions_and_its_end_cuts_nothing_else(router, typed):
-    router.edit({"lan.yaml": short(*LAN, allow=[A])})
+@pytest.mark.parametrize(
+    ("typed", "has_own_rules"), [(TV.address(), True), (TV.address(6), False), (TV.mac, False)]
+)
+def test_a_grant_is_for_one_machine_in_both_versions_and_its_end_cuts_nothing_else(
+    router, typed, has_own_rules
+):
+    restrict_network(router, has_own_rules)
     assert who_gets(router, A) == ["tv", "pc"]
     router.closes_connections = False
     router.listener.settimeout(PATIENCE)
@@ -78,7 +100,7 @@ def test_a_grant_is_for_one_machine_in_both_versions_and_its_end_cuts_nothing_el
     lasting = connect(A)
     assert f"{B} for 10.1.0.5 note: it holds for this machine alone" in router.run("allow", B, "-e", typed)
     assert who_gets(router, B) == ["tv"]
-    assert not router.connects(PC, 4, B)
+    assert router.connects(PC, 4, B) == has_own_rules  # Those rules have one set for both.
     router.restart()
     assert router.connects(TV, 6, B)
     assert who_gets(router, B) == ["tv"]
@@ -88,18 +110,15 @@ def test_a_grant_is_for_one_machine_in_both_versions_and_its_end_cuts_nothing_el
         router.run("grants", "revoke", "1")
         assert router.endpoints() == {"default/host", "default/lan"}
         assert who_gets(router, B) == []
-        assert passes(router, *lasting)
-        granted[0].send(b"x")
-        with pytest.raises(ConnectionResetError):
-            granted[0].recv(1)
+        assert passes(*lasting)
+        wait_for(lambda: is_cut(*granted), "the end of the granted connection")
+        assert passes(*lasting)
     assert router.is_enforcing()
 
 
 @pytest.mark.parametrize("has_own_rules", [False, True])
 def test_one_machine_of_a_restricted_network_is_audited_and_learned(router, has_own_rules):
-    if has_own_rules:
-        use_own_rules(router)
-    router.edit({"lan.yaml": short(*LAN, allow=[A], **({"set": SETS} if has_own_rules else {}))})
+    restrict_network(router, has_own_rules)
     assert who_gets(router, C) == []
     assert "Run `dnsproxy audit 10.1.0.5" in router.run("learn", TV.address())
 

@@ -175,13 +175,14 @@ def test_no_command_advises_our_firewall_beside_the_users_rules(site):
     change_policy(site, policy + "  - 198.51.100.40:80\n")
     for words, advice in (
         (["check"], "in your own firewall rules"),
-        (["audit", "10.1.0.5"], "`mode: audit`"),
+        (["audit", "10.1.0.5"], "the addresses go into"),
         (["allow", "other.example.com:443/TLS", "-e", "10.1.0.5"], "without /TLS"),
     ):
         done = command(site, *words)
         assert advice in done.stdout + done.stderr
         assert not re.search(r"firewall\.(host|inside)", done.stdout + done.stderr)
 
+    command(site, "grants", "revoke", "1")
     change_policy(site, policy + "mode: audit\n")
     assert not reaches(site.client, resolve(site.client, "10.1.0.1", "other")[0])
     assert "other.example.com" in said(site, "learn", "10.1.0.5")

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.rules.clients import as_text, file_value
 from dnsproxy.rules.endpoints import CLIENT_LABEL, Endpoint, Surroundings
-from dnsproxy.rules.singling import endpoint_for, is_one_machine, macs_of_document
+from dnsproxy.rules.singling import can_single_out, endpoint_for, is_one_machine, macs_of_document
 from dnsproxy.sources.reach import Reach, short_files
 from dnsproxy.wire import addresses
 
@@ -69,13 +69,13 @@ def by_address(
     `neighbours` has the MAC address of each packed address. The `shared` ones stand for several machines.
     """
     if isinstance(client, bytes):
-        mac, owner = client, table.claims.get(client)
+        typed, mac, owner = b"", client, table.claims.get(client)
         if owner is None or mac not in owner.written_macs:
             address = _address_of(table, mac, neighbours)
             return by_address(table, ip_network(address), neighbours, shared) if address else None
     else:
-        address = client.network_address.packed
-        mac, owner = neighbours.get(address, b""), table.find(address)
+        typed = client.network_address.packed
+        mac, owner = neighbours.get(typed, b""), table.find(typed)
     if owner is None:
         return None
     if is_one_machine(owner):
@@ -86,10 +86,18 @@ def by_address(
         return Recipient(owner, mac)
     if mac in shared:
         raise cannot_part(client, owner, f"other machines send with its MAC address {mac.hex(':')} too")
-    in_ipv4 = [each for each, other in neighbours.items() if other == mac and len(each) == 4]
-    if len(in_ipv4) == 1 and (of_ipv4 := table.find(in_ipv4[0])) and of_ipv4.family == owner.key:
-        return Recipient(of_ipv4) if of_ipv4.machine else Recipient(owner, ip_network(in_ipv4[0]))
-    return Recipient(owner, client)
+    siblings = sorted((each for each, other in neighbours.items() if other == mac), key=_ipv4_first)
+    in_ipv4 = [each for each in siblings if len(each) == 4]
+    # Its only IPv4 address comes first. Of several, only the user knows which one is meant.
+    candidates = [*(in_ipv4 if len(in_ipv4) == 1 else ()), typed, *siblings[len(in_ipv4) :]]
+    for candidate in candidates:
+        found, machine = table.find(candidate), ip_network(candidate)
+        if found and found.origin == owner.key:
+            return Recipient(found)
+        # An endpoint may have an address only through the other IP version, which is then the one to take.
+        if found is owner and can_single_out(machine, owner):
+            return Recipient(owner, machine)
+    raise cannot_part(client, owner, "its IPv4 address is not known")
 
 
 def _address_of(table: EndpointTable, mac: bytes, neighbours: Mapping[bytes, bytes]) -> bytes | None:

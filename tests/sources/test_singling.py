@@ -1,0 +1,154 @@
+"""A grant, an audit or a saved name for one machine, and for a file: the situations of the design page."""
+
+import json
+import time
+from unittest.mock import patch
+
+import pytest
+from helpers.policies.paper_router import REPEATER, paper_router
+from helpers.router.home import document, native
+
+from dnsproxy.sources.grants import RECORD_KEPT
+from dnsproxy.util.waiting import first
+from dnsproxy.wire import names
+
+TV, PC = "02:00:00:00:00:05", "02:00:00:00:00:06"
+ADDRESSES = {"tv": ("10.1.0.5", "fd00:1::5"), "pc": ("10.1.0.20", "fd00:1::20")}
+ALL_ADDRESSES = [address for both in ADDRESSES.values() for address in both]
+NETWORK = ["10.1.0.0/24", "fd00:1::/64"]
+
+
+def short(*clients, **rules):
+    return json.dumps({"clients": clients, **rules})
+
+
+LAN = {"lan.yaml": short(*NETWORK, allow=["a.test"])}
+FORMS = {
+    "a file's network": LAN,
+    "a file's addresses": {"lan.yaml": short(*ALL_ADDRESSES, allow=["a.test"])},
+    "a file's MAC addresses": {"lan.yaml": short(TV, PC, allow=["a.test"])},
+    "an Endpoint's network": {
+        "lan.yaml": document("Endpoint", "lan", addresses=NETWORK) + native("lan", "a.test")
+    },
+    "an Endpoint's addresses": {
+        "lan.yaml": document("Endpoint", "lan", addresses=ALL_ADDRESSES) + native("lan", "a.test")
+    },
+}
+
+
+@pytest.fixture
+def router(tmp_path):
+    with paper_router(tmp_path) as made:
+        made.see(TV, 1, *ADDRESSES["tv"])
+        made.see(PC, 1, *ADDRESSES["pc"])
+        yield made
+
+
+def who_gets(router, name):
+    found = {
+        each: {router.resolves_at(address, name) for address in both} for each, both in ADDRESSES.items()
+    }
+    assert all(len(verdicts) == 1 for verdicts in found.values()), "the IP versions differ"
+    return [each for each, verdicts in found.items() if verdicts == {True}]
+
+
+def give_to_endpoint(router, name):
+    router.run(router.rules.grants.add("default/lan", name, None, 600, "test"))
+
+
+@pytest.mark.parametrize("command", ["grant", "save"])
+@pytest.mark.parametrize("form", FORMS)
+def test_each_machine_gets_its_own_name_and_keeps_those_of_its_endpoint(router, form, command):
+    router.edit(FORMS[form])
+    getattr(router, command)("10.1.0.5", "tv.test")
+    getattr(router, command)("fd00:1::20", "pc.test")
+    give_to_endpoint(router, "both.test")
+    router.restart()
+    found = {name: who_gets(router, f"{name}.test") for name in ("tv", "pc", "both", "a", "other")}
+    assert found == {"tv": ["tv"], "pc": ["pc"], "both": ["tv", "pc"], "a": ["tv", "pc"], "other": []}
+
+
+@pytest.mark.parametrize("name", ["*", ""], ids=["every name", "audit"])
+def test_what_frees_an_endpoint_stays_with_the_machines_that_it_had(router, name):
+    router.edit(LAN)
+    router.grant("10.1.0.5", "tv.test")
+    give_to_endpoint(router, name)
+    router.grant("10.1.0.20", "pc.test")
+    router.restart()
+    assert who_gets(router, "other.test") == ["pc"]
+
+
+def test_a_machine_returns_a_week_after_its_audit(router):
+    router.edit(LAN)
+    router.audit("10.1.0.5")
+    router.end_audits()
+    router.restart()
+    assert (router.endpoint_at("10.1.0.5").name, who_gets(router, "other.test")) == ("machine-10-1-0-5", [])
+
+    async def returned():
+        while router.endpoint_at("10.1.0.5").name != "lan":
+            await router.rules.machines.news.wait()
+            router.rules.machines.news.clear()
+
+    with patch.object(router.rules.grants, "_wall", lambda: time.time() + 601 + RECORD_KEPT):
+        router.run(first(router.rules.grants.run(), returned()))
+    router.restart()
+    assert router.endpoint_at("10.1.0.5").name == "lan"
+
+
+def test_a_machine_without_an_endpoint_is_a_stranger_whatever_it_was_given(router):
+    router.edit(LAN)
+    router.save("10.1.0.5", "saved.test")
+    router.grant("10.1.0.5", "granted.test")
+    router.edit({"other.yaml": short("10.2.0.0/24", allow=["a.test"])})
+    assert (router.endpoint_at("10.1.0.5"), list(router.rules.grants)) == (None, [])
+
+
+@pytest.mark.parametrize("client", ["10.1.0.5", TV])
+def test_a_saved_name_stays_when_a_block_list_comes_to_list_the_machine(router, client):
+    router.edit(LAN)
+    router.save("10.1.0.5", "saved.test")
+    router.edit(LAN | {"tv.yaml": short(client, deny=["ads.test"])})
+    assert who_gets(router, "saved.test") == ["tv"]
+
+
+def test_a_grant_lifts_no_denial_of_the_other_version(router):
+    router.edit(
+        {
+            "lan.yaml": short("10.1.0.0/24", allow=["a.test"]),
+            "six.yaml": short("fd00:1::/64", deny=["a.test"]),
+        }
+    )
+    router.grant("10.1.0.5", "tv.test")
+    assert router.resolves_at("10.1.0.5", "tv.test")
+    assert not router.resolves_at("fd00:1::5", "a.test")
+
+
+def test_an_ipv6_address_is_never_singled_out_of_the_link_that_an_ipv4_network_covers(router):
+    router.see(TV, 1, "fd00:1::5")
+    router.edit(LAN)
+    router.save("fd00:1::5", "saved.test")
+    everybody = document("Endpoint", "everybody", addresses=["0.0.0.0/0", "::/0"])
+    router.edit({"lan.yaml": short("10.1.0.0/24", allow=["a.test"]), "everybody.yaml": everybody})
+    assert not router.grant("fd00:1::5", "granted.test")
+    assert not router.resolves_at("fd00:1::5", "other.test")
+
+
+def test_a_machine_behind_a_known_repeater_is_refused(router):
+    router.see(REPEATER, 1, "10.1.0.7", "10.1.0.8", "fd00:1::7")
+    router.edit(LAN | {"camera.yaml": short("10.1.0.8", deny=["a.test"])})
+    assert not router.audit("10.1.0.7")
+    assert list(router.rules.grants) == []
+
+
+def test_a_grant_for_a_file_takes_its_sets_and_ends_with_its_clients(router):
+    gpu = {"gpu.yaml": short("10.1.0.20", allow=["a.test"], set="4#inet#mine#gpu")}
+    runners = short("10.1.0.5", "10.1.0.20", allow=["a.test"], set="4#inet#mine#runners")
+    router.edit(gpu | {"runners.yaml": runners})
+    router.grant("runners", "new.test")
+    view = router.rules.force.policy.view(router.endpoint_at("10.1.0.20"))
+    assert [grant.sets for grant in view.grants(names.from_text("new.test")).grants] == [
+        ("4#inet#mine#runners",)
+    ]
+    router.edit(gpu | {"runners.yaml": short("10.1.0.6", allow=["a.test"])})
+    assert list(router.rules.grants) == []
