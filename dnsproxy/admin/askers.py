@@ -5,15 +5,19 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import dataclass
 from heapq import nlargest
-from itertools import filterfalse
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 from dnsproxy.admin.seen import outcome
 from dnsproxy.admin.state import BUDGET, Row, State, Steps, Time
+from dnsproxy.explain.why.refusals import times_of
+from dnsproxy.rules.singling import is_one_machine
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Collection, Iterator, Mapping, Sequence
+
+    from dnsproxy.namemanager.plan import Place
+    from dnsproxy.proxy.records.machines import MachineRecord
 
 MOST: Final = 60
 _CACHED: Final = "lookup", "kept"
@@ -23,12 +27,12 @@ Trace: TypeAlias = Literal["lookup", "kept", "listed", "denied", "audited", "dev
 
 @dataclass
 class AskerRow(Row):
-    """The latest trace of a name or an address at an endpoint, or at a `client` of a wide one.
+    """The latest trace of a name or an address at an endpoint, or at a `client` among its machines.
 
     `lookup`: an answer from `time` is still valid. `kept`: its address is still open, and was last used or
-    valid at `time`. `denied` and `audited`: it is in the record of `/v1/seen`. `device`: it is among the
-    last queries of the client, of which only the latest has a `time`. `listed`: its policy has this very
-    name, so the lookup may have been one that the daemon makes in advance.
+    valid at `time`. `denied` and `audited`: it is in the record of `/v1/seen`. `device`: the client
+    has asked for it at `time`. `listed`: its policy has this very name, so the lookup may have been one that
+    the daemon makes in advance.
     """
 
     endpoint_id: str
@@ -54,8 +58,8 @@ def askers(state: State, text: str) -> Steps:
     # Looking for one label in the wire name spares most names their conversion to text.
     label = max(text.split("."), key=len).encode(errors="replace")
     keys = {endpoint.key for endpoint in state.endpoints().endpoints if text in endpoint.name}
-    # The traces of a whole network may be those of any of its devices.
-    if address and (owner := state.endpoints().find(address)) and not owner.is_wide:
+    # The traces of a whole network name their devices.
+    if address and (owner := state.endpoints().find(address)) and is_one_machine(owner):
         keys.add(owner.key)
     found: dict[tuple[str, bytes, bytes], _Sighting] = {}
     for count, (key, sighting) in enumerate(_all_sightings(state), 1):
@@ -96,27 +100,41 @@ def _latest(found: dict[tuple[str, bytes, bytes], _Sighting]) -> dict[tuple[str,
 
 
 def _all_sightings(state: State) -> Iterator[tuple[str, _Sighting]]:
+    records = state.seen.machines.by_endpoint(state.endpoints())
     for key in state.keys(None):
-        yield from ((key, sighting) for sighting in _sightings(state, key))
-    for client, activity in list(state.exchange.clients.activity.items()):
-        if endpoint := state.endpoints().find(client):
-            for name in activity.names():
-                yield endpoint.key, _Sighting(name, (), "device", activity.last, client)
+        yield from ((key, sighting) for sighting in _sightings(state, key, records.get(key, [])))
 
 
-def _sightings(state: State, key: str) -> Iterator[_Sighting]:
-    record, place = state.exchange.seen, state.plan.places.get(key)
-    for query in record.names(key):
-        yield _Sighting(query.name, (), outcome(query), query.last)
-    for connection in record.connections(key):
+def _sightings(state: State, key: str, records: Sequence[MachineRecord]) -> Iterator[_Sighting]:
+    seen, place = state.seen, state.plan.places.get(key)
+    crowd = records if place and not is_one_machine(place.view.endpoint) else ()
+    for query in seen.names(key):
+        yield from _by_machine(_Sighting(query.name, (), outcome(query), query.last), times_of(crowd, query))
+    for connection in seen.connections(key):
+        times = times_of(crowd, connection)
         for name in connection.names or (connection.server_name or b"",):
-            yield _Sighting(name, (connection.address,), outcome(connection), connection.last)
-    if place is None:
-        return
-    inherited = record.inherited.of(key)  # Other devices may have asked for these.
-    for name in filterfalse(inherited.__contains__, place.cache.walk()):
+            yield from _by_machine(
+                _Sighting(name, (connection.address,), outcome(connection), connection.last), times
+            )
+    for sighting in _cached(place) if place else ():
+        if not seen.is_inherited(key, records, sighting.name):
+            times = {each.address: each.asked[sighting.name] for each in crowd if sighting.name in each.asked}
+            yield from _by_machine(sighting._replace(trace="device") if times else sighting, times)
+    # These include the names that have brought no address.
+    for record in crowd:
+        for name, last in list(record.asked.items()):
+            yield _Sighting(name, (), "device", last, record.address)
+
+
+def _cached(place: Place) -> Iterator[_Sighting]:
+    for name in place.cache.walk():
         for _, lookup, leased in place.cache.records_of(name):
             yield _Sighting(name, leased, "lookup", lookup.looked_up)
     for zombie in place.zombies:
-        for name in filterfalse(inherited.__contains__, list(zombie.names)):
+        for name in list(zombie.names):
             yield _Sighting(name, (zombie.address,), "kept", zombie.last_sign)
+
+
+def _by_machine(sighting: _Sighting, times: Mapping[bytes, float]) -> list[_Sighting]:
+    """Return a sighting for each of some machines with its own time, or without any that of the endpoint."""
+    return [sighting._replace(client=address, at=at) for address, at in times.items()] or [sighting]

@@ -105,8 +105,11 @@ def row(state: State, each: Endpoint) -> EndpointRow:
     caveat = caveat_of(state, each)
     goes_around = each.caveat is not None and each.caveat.gap
     prefixes = () if each.is_local else each.prefixes
-    inherited = state.exchange.seen.inherited.of(each.key)
     selection = state.plan.policy.selection(each)
+    inherited = 0
+    if cache is not None and each.key in state.seen.owners.heirs:
+        records = state.seen.machines.by_endpoint(state.endpoints()).get(each.key, ())
+        inherited = sum(state.seen.is_inherited(each.key, records, name) for name in cache.walk())
     return EndpointRow(
         endpoint_id=each.key,
         labels=dict(each.labels),
@@ -128,7 +131,7 @@ def row(state: State, each: Endpoint) -> EndpointRow:
         units=list(each.units),
         users=[user.name for user in each.users],
         files=sorted(statement.name for statement in state.plan.policy.selecting(each) if statement.clients),
-        inherited=sum(name in inherited for name in cache.walk()) if cache and inherited else 0,
+        inherited=inherited,
         neighbours=state.neighbours_of(each),
         machine=as_text(each.machine) if each.machine else None,
         has_many_machines=not (is_one_machine(each) or macs_of_document(each)),

@@ -99,7 +99,7 @@ async def record(state: State) -> None:
         waits = [now - then for now, then in zip(exchange.upstream_seconds.counts, waits, strict=True)]
         state.history.append(_sample(state, state.clock() - began, Counter(exchange.counts) - counts, waits))
         del state.history[:-SAMPLES]
-        exchange.clients.make_room()
+        exchange.seen.machines.make_room()
 
 
 class Recorder:

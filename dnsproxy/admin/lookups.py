@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
-from dnsproxy.admin.state import TEXT_COST, Row, State, Steps, Time, in_steps, names_as_text
+from dnsproxy.admin.state import SHORT, TEXT_COST, Row, State, Steps, Time, in_steps, names_as_text
 from dnsproxy.cache.stages import Stage, stay_of
+from dnsproxy.explain.why.refusals import crowds, last_first
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from dnsproxy.cache.leases import Record
     from dnsproxy.cache.passes import Zombie
     from dnsproxy.cache.zombies import Zombies
+    from dnsproxy.proxy.records.machines import MachineRecord
     from dnsproxy.rules.pattern import Pattern
     from dnsproxy.wire.addresses import Network
 
@@ -31,6 +33,8 @@ class LookupRow(Row):
     the next look at the connections, or the end of the address where they cannot be seen (`unobserved`).
 
     `stage` says why the addresses are open, and `stage-ends-at` until when; null if connections decide that.
+    If the endpoint has several machines, `clients` are the addresses of those that have asked for the name,
+    the last one first.
     """
 
     endpoint_id: str
@@ -43,6 +47,7 @@ class LookupRow(Row):
     connection: Connection | None
     stage: Stage | None = None
     stage_ends_at: Time | None = None
+    clients: list[str] = field(default_factory=list)
 
 
 @dataclass
@@ -73,7 +78,7 @@ class Filter:
     cidr: Network | None = None
     busy: bool = True
     with_followed: bool = True  # whether the leases of followed names count
-    hidden_names: Collection[bytes] = ()
+    is_hidden: Callable[[bytes], bool] | None = None  # for the names that other machines have asked for
 
     def leased_name(self, state: State, key: str, name: bytes) -> bool:
         """Tell whether an endpoint's leases of a wire name are listed."""
@@ -86,7 +91,7 @@ class Filter:
 
     def name(self, name: bytes) -> bool:
         """Tell whether a wire name is listed. `*` lists every name, also one that no selector can match."""
-        if name in self.hidden_names:
+        if self.is_hidden is not None and self.is_hidden(name):
             return False
         return self.pattern is None or self.pattern.everything or self.pattern.matches(name)
 
@@ -112,17 +117,24 @@ def _lookups(
     if source == "global":
         yield from _leases(state, "", source, caches.everywhere(chosen.name), chosen)
         return
+    records = crowds(state)
     for key in state.keys(endpoint):
+        machines = records.get(key, ())
         if source != "connection" and (cache := caches.endpoints.get(key)) is not None:
             is_listed = partial(chosen.leased_name, state, key)
             found = (cache.records_of(name) if is_listed(name) else [] for name in cache.walk())
-            yield from _leases(state, key, "lookup", found, chosen)
+            yield from _leases(state, key, "lookup", found, chosen, machines)
         if source != "lookup" and (kept := caches.zombies.get(key)) is not None:
-            yield from _connections(state, key, kept, chosen)
+            yield from _connections(state, key, kept, chosen, machines)
 
 
 def _leases(
-    state: State, key: str, source: Source, found: Iterable[list[Record]], chosen: Filter
+    state: State,
+    key: str,
+    source: Source,
+    found: Iterable[list[Record]],
+    chosen: Filter,
+    machines: Sequence[MachineRecord] = (),
 ) -> Iterator[tuple[int, list[LookupRow]]]:
     for records in found:
         if not records:
@@ -140,11 +152,15 @@ def _leases(
         if source == "lookup":  # The global cache mixes the stages of all endpoints.
             for row in rows:
                 row.stage, row.stage_ends_at = "leased", row.expiration_time
-        yield TEXT_COST * (1 + sum(len(record.addresses) for record in records)), rows
+                row.clients = _clients(machines, records[0].name)
+        yield (
+            TEXT_COST * (1 + sum(len(record.addresses) for record in records)) + len(machines) // TEXT_COST,
+            rows,
+        )
 
 
 def _connections(
-    state: State, key: str, found: Zombies, chosen: Filter
+    state: State, key: str, found: Zombies, chosen: Filter, machines: Sequence[MachineRecord]
 ) -> Iterator[tuple[int, list[LookupRow]]]:
     for each in found:
         if not chosen.address(each.address) or (found.passes.may_use(each) and not chosen.busy):
@@ -159,7 +175,12 @@ def _connections(
             row = LookupRow(key, "connection", names.to_text(name), 0, alive_at, until, ips, connection)
             stay = stay_of(found, each, name, state.clock())
             row.stage, row.stage_ends_at = stay.stage, state.time(stay.until)
-            yield 2 * TEXT_COST, [row]
+            row.clients = _clients(machines, name)
+            yield 2 * TEXT_COST + len(machines) // TEXT_COST, [row]
+
+
+def _clients(machines: Sequence[MachineRecord], name: bytes) -> list[str]:
+    return last_first({each.address: each.asked[name] for each in machines if name in each.asked})[:SHORT]
 
 
 def zombies(state: State, endpoint: str | None = None) -> Steps:

@@ -31,6 +31,10 @@ async def follow_machines(rules: Rulebook, state_directory: Path | None) -> None
             started = clock()
             with suppress(DnsproxyError):  # The manager reports rules that it cannot load, and tries again.
                 await rules.update_machines()
+            # The records of a network's machines have to notice that an address passes to another one.
+            if machines.searched_links and any(each.is_wide for each in rules.force.endpoints.endpoints):
+                with suppress(OSError):  # Without the table, a record belongs to its IP address.
+                    machines.follow()
             known = last_machines.KnownMachines.of(machines.memory(), rules.added.documents())
             if known != stored:
                 with suppress(OSError):  # `status` reports a full disk, and the next update tries again.

@@ -474,7 +474,7 @@ async def test_a_list_that_fails_in_the_middle_does_not_pass_for_the_whole(tmp_p
             reader, writer = await asyncio.open_unix_connection(str(tmp_path / "admin.sock"))
             writer.write(b"GET /v1/lookups HTTP/1.1\r\nHost: d\r\n\r\n")
             raw = await soon(reader.read())
-            assert raw.endswith(b'Z"}\r\n'), "and nothing behind it"
+            assert raw.endswith(b'"clients":[]}\r\n'), "and nothing behind it"
             writer.close()
             await writer.wait_closed()
     assert [(entry["path"], entry["exc_info"]) for entry in logged] == [("/v1/lookups", True)] * 2

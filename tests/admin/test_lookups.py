@@ -27,6 +27,7 @@ def test_a_lookup_has_the_columns_of_cilium(world):
     world.learn(CI, "www.example.com", "93.184.216.34", "2606:2800::1", ttl=300)
     (row,) = rows(lookups(world.state, Filter()))
     assert {**row, "ips": sorted(row["ips"])} == {
+        "clients": [],
         "stage": "leased",
         "stage-ends-at": row["expiration-time"],
         "endpoint-id": CI,

@@ -89,7 +89,7 @@ def test_each_query_and_each_refused_connection_is_one_line(dnsproxy, daemon):
     ]
     assert grant.partition(" ")[2].startswith("granted everybody a.test port 443 until ")
     assert lost == "-- 9 events were dropped because they were not read fast enough"
-    assert daemon.asked == ["GET /v1/events?endpoint=ci&name=%2A.test&verdict=denied"]
+    assert daemon.asked == ["GET /v1/endpoints", "GET /v1/events?endpoint=ci&name=%2A.test&verdict=denied"]
 
 
 def test_json_is_the_events(dnsproxy, daemon):

@@ -8,6 +8,7 @@ from helpers.engine.resolver_world import DOCUMENTS, FIRST, HOUR, SECOND, WWW, I
 from helpers.router.home import document, native
 
 from dnsproxy.daemon.moves import STEP, keeping_addresses
+from dnsproxy.daemon.record_owners import settle_records
 from dnsproxy.proxy.records.audit import record_keys
 from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.loading import load
@@ -182,15 +183,23 @@ def test_a_second_move_during_the_copy_passes_all_names_on():
 
 
 @pytest.mark.parametrize(
-    ("clients", "is_own"), [("192.0.2.10", True), ("192.0.2.0/28", False), ("192.0.2.10, 192.0.2.11", False)]
+    ("clients", "asker", "is_own"),
+    [
+        ("192.0.2.10", "192.0.2.10", True),
+        ("192.0.2.0/28", "192.0.2.10", True),
+        ("192.0.2.0/28", "192.0.2.11", False),
+        ("192.0.2.10, 192.0.2.11", "192.0.2.11", False),
+    ],
 )
-def test_a_name_counts_as_the_own_one_of_an_heir_only_if_no_other_client_can_have_asked(clients, is_own):
+def test_a_name_counts_as_the_own_one_of_an_heir_only_if_its_machine_has_asked(clients, asker, is_own):
     world, name = Idle(), names.from_text(NAME)
     reload(world, DOCUMENTS.replace("192.0.2.10", clients) + WWW)
-    world.look_up(NAME)
+    world.look_up(NAME, source=addresses.from_text(asker))
     reload(world)
     assert has(world)
-    assert (name not in world.exchange.seen.inherited.of("default/heir")) == is_own
+    seen = world.exchange.seen
+    records = seen.machines.by_endpoint(world.endpoints).get("default/heir", ())
+    assert seen.is_inherited("default/heir", records, name) != is_own
 
 
 @pytest.mark.parametrize(
@@ -254,9 +263,42 @@ def test_a_record_stays_if_only_the_mac_address_that_was_found_changes():
     assert endpoints_with_records(world) == ["tv"]
 
 
-def test_inherited_names_go_if_their_endpoint_was_removed_while_no_daemon_ran():
+def test_a_record_waits_while_its_file_is_away():
     world = Idle()
-    inherited = world.exchange.seen.inherited
-    inherited.add("default/removed", MANY_NAMES)
+    edit(world, {"tv.yaml": TV})
+    record_connection(world, "default/tv")
+    edit(world, {})
+    edit(world, {"tv.yaml": TV.replace(".10", ".10, 192.0.2.11")})
+    assert endpoints_with_records(world) == ["tv"]
+    edit(world, {})
+    edit(world, {"tv.yaml": TV.replace(".10", ".12")})
+    assert endpoints_with_records(world) == []
+
+
+@pytest.mark.parametrize(
+    ("files", "owners"),
+    [
+        pytest.param({"tv.yaml": TV}, ["tv"], id="unchanged"),
+        pytest.param({"tv.yaml": TV.replace(".10", ".0/24")}, ["tv"], id="more clients"),
+        pytest.param({"tv.yaml": TV.replace(".10", ".11")}, [], id="another device"),
+        pytest.param({"screen.yaml": TV, "tv.yaml": TV.replace(".10", ".11")}, ["screen"], id="name reused"),
+    ],
+)
+def test_a_record_stays_with_its_clients_after_an_edit_while_no_daemon_ran(files, owners):
+    world, rows = Idle(), {}
+    edit(world, {"tv.yaml": TV})
+    record_connection(world, "default/tv")
+    list(world.exchange.seen.take(rows, world.now, 0.0, whole=True))
+
+    world = Idle()
+    edit(world, files)
+    world.exchange.seen.restore({key: row for key, row in rows.items() if row}, 0.0, world.now)
+    settle_records(world.exchange.seen, world.endpoints)
+    assert endpoints_with_records(world) == owners
+
+
+def test_an_endpoint_that_was_removed_while_no_daemon_ran_is_no_heir():
+    world = Idle()
+    world.exchange.seen.owners.heirs["default/removed"] = None
     list(world.exchange.prune(world.now))
-    assert not inherited.of("default/removed")
+    assert not world.exchange.seen.owners.heirs

@@ -16,5 +16,5 @@ def test_queries_and_connections_agree_with_the_model(seed):
             if machine.is_on:
                 router.place(machine)
         router.edit(walk.files())
-        walk.take(router, steps=25)
+        walk.take(router, steps=25, with_why=True)
         assert "Traceback" not in router.log.read_text()

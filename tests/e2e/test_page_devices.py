@@ -167,7 +167,7 @@ def test_no_button_moves_by_itself_whatever_the_daemon_reports(board, width):
     assert places(page) == before
 
     board.page.locator("#refused li").filter(has_text="home").get_by_role("button", name="Allow").click()
-    page.locator("#notice").filter(has_text="home may reach first.shut.test").wait_for()
+    page.locator("#notice").filter(has_text=f"{SECOND} may reach first.shut.test").wait_for()
     assert board.reaches("first.shut.test", device=board.site.other)
     board.refresh()
     assert page.locator(".pinned").first.evaluate("header => header.scrollHeight <= header.clientHeight")
@@ -372,7 +372,8 @@ def test_the_name_of_a_deleted_endpoint_brings_no_record_to_the_next_device(boar
     assert board.reaches("own.open.test", device=board.site.other)
     await_report(board, WWW)
     assert "former" not in board.row("audited", "own.open.test").text_content()
-    assert review(board, "tv") == {"own.open.test": True}
+    # The device itself has asked for both names of that address.
+    assert review(board, "tv") == {"own.open.test": True, "www.open.test": True}
     board.enforce()
     assert (board.who_reaches("former.shut.test"), board.who_reaches("own.open.test")) == (["client"], BOTH)
 
@@ -427,6 +428,54 @@ def test_a_device_inherits_a_block_list_and_its_edits_but_not_from_a_long_policy
     board.edit("policy.yaml", short_file.replace("}]", "}, later.shut.test]"))
     assert (board.who_reaches("ads.shut.test"), board.who_reaches("later.shut.test")) == ([], [])
     assert review(board, "tv") == {"www.shut.test": True}
+
+
+def test_rows_name_their_devices_although_the_page_was_closed_and_the_daemon_restarted(board):
+    shutil.rmtree(board.site.directory / "state", ignore_errors=True)
+    settings = {"rules": f"clients: [{FIRST}, {SECOND}, 10.1.0.6]\n{ALLOW_OPEN}", "endpoints": ""}
+    board.start(**settings, state={"directory": "state"})
+    board.ask("first.shut.test", "early.open.test", *(f"n{number}.open.test" for number in range(70)))
+    board.ask("second.shut.test", "early.open.test", device=board.site.other)
+    assert not connects(board.site.other, OTHER)
+    await_report(board, OTHER)
+    board.site.stop()
+    board.start(**settings, state={"directory": "state"})
+
+    page = board.open(DESKTOP)
+    board.row("refused", "first.shut.test").get_by_text("kitchen").wait_for()
+    board.row("refused", "second.shut.test").get_by_text(SECOND).wait_for()
+    board.row("refused", OTHER).get_by_text(SECOND).wait_for()
+    page.get_by_label("Find").fill("early.open")
+    board.row("askers", "early.open.test").nth(1).wait_for()
+    rows = board.row("askers", "early.open.test").all_text_contents()
+    assert [("kitchen" in row, SECOND in row) for row in rows] == [(False, True), (True, False)]
+
+
+def test_a_review_offers_no_name_that_only_another_device_has_for_the_address(board):
+    board.start(SHORT_NETWORK + "mode: audit\n" + ALLOW_OPEN, "")
+    board.ask("laptop.open.test", device=board.site.other)
+    board.ask("tv.open.test")
+    board.open()
+    make_endpoint(board, FIRST, "tv")
+    assert connects(board.site.client, WWW, 8883)
+    await_report(board, WWW)
+    assert review(board, "tv") == {"tv.open.test": True}
+
+
+def test_enforce_offers_the_used_names_of_a_file_for_a_part_of_the_link_and_names_the_others(board):
+    part = "clients: [10.1.0.0/29]\nmode: audit\nallow: ['*.open.test:443', 'idle.shut.test:8883']\n"
+    board.start(part, HOME)
+    board.ask("laptop.open.test", device=board.site.other)
+    assert board.reaches("video.open.test")
+    page = board.open()
+    make_endpoint(board, FIRST, "tv")
+    assert board.reaches("www.shut.test")
+    await_report(board, OTHER)
+    assert review(board, "tv") == {"www.shut.test": True, "video.open.test": True}
+    assert "it loses *.open.test, idle.shut.test" in page.locator("#dialog").text_content()
+    board.enforce()
+    reached = [board.reaches(name) for name in ("video.open.test", "www.shut.test", "laptop.open.test")]
+    assert reached == [True, True, False]
 
 
 def test_a_new_endpoint_shows_only_its_own_lookups_also_after_a_restart(board):

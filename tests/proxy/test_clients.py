@@ -1,15 +1,10 @@
 """Which endpoint and which server a client has, and what is left of an endpoint after its removal."""
 
-import dns.message
-import dns.rcode
 import pytest
-from helpers.engine.exchange_world import CI, DOCUMENTS, POD, STRANGER, STRICT, WWW, World
+from helpers.engine.exchange_world import CI, DOCUMENTS, STRANGER, STRICT, WWW, World
 from helpers.router.home import document, native, outcome
 
 from dnsproxy.cache.answers import Answers
-from dnsproxy.proxy import clients
-from dnsproxy.proxy.records import seen
-from dnsproxy.proxy.records.audit import open_ports_key, timed_key
 from dnsproxy.rules.endpoints import EndpointTable, ManagedInterface
 from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.wire import names
@@ -243,127 +238,3 @@ def test_the_table_of_clients_starts_again_when_it_is_full():
         world.ask(DENIED, source=packed(f"192.0.2.{number}"))
         sizes.append(len(world.exchange.clients.of(world.endpoint())))
     assert sizes == [1, 2, 3, 1, 2]
-
-
-# -- the devices of a network -----------------------------------------------------------------------------
-
-
-def test_the_last_queries_of_each_device_of_a_network_are_kept():
-    world = world_with(NETWORK)
-    world.ask(NAME)
-    world.answer_last(WWW)
-    world.ask(NAME, now=101.0, stream=True)
-    world.ask(NAME, now=102.0)
-    activity = world.exchange.clients.activity[CI]
-    assert (activity.last, activity.names()) == (102.0, {WIRE_NAME: 3})
-    assert world.ready_reply(NAME.upper(), now=103.0)
-    assert (activity.last, activity.names()) == (103.0, {WIRE_NAME: 4})
-
-    own_lookup = dns.message.make_query(NAME, "A").to_wire()
-    world.exchange.query(own_lookup, CI, world.client, None, 104.0, stream=False)
-    assert activity.last == 103.0
-
-    single = world_with()
-    single.ask(NAME)
-    assert not single.exchange.clients.activity
-
-
-def test_the_devices_that_were_silent_longest_make_room_for_new_ones(monkeypatch):
-    monkeypatch.setattr(clients, "CLIENTS", 4)
-    world = world_with(NETWORK)
-    known = world.exchange.clients
-
-    def ask(*numbers, now):
-        for number in numbers:
-            world.ask(DENIED, source=packed(f"192.0.2.{number}"), now=now)
-        return {source[-1]: activity.last for source, activity in known.activity.items()}
-
-    ask(1, 2, 3, now=100.0)
-    known.make_room()
-    assert ask(4, 5, now=101.0) == {1: 100.0, 2: 100.0, 3: 100.0, 4: 101.0}
-    world.swap(NETWORK)
-    assert ask(1, 5, now=102.0)[1] == 102.0
-    known.make_room()
-    assert ask(5, now=103.0) == {1: 102.0, 4: 101.0, 5: 103.0}
-
-
-# -- an endpoint is removed -------------------------------------------------------------------------------
-
-
-def test_an_endpoint_that_returns_inherits_nothing_that_its_answers_had_allowed():
-    world = world_with(servers=frozenset([RED]))
-    world.ask("alias.example.com", at=RED, want_dnssec=True)
-    world.answer_last(ALIAS + EDGE)
-
-    def forwarded():
-        world.log.clear()
-        world.ask("edge.example.net", "AAAA")
-        world.ask("example.net", "DNSKEY")
-        return len(world.log)
-
-    world.swap(DOCUMENTS)
-    assert forwarded() == 2
-    assert KEY in world.exchange.clients.heard
-    assert RED in world.exchange.clients.used_servers.of(KEY)
-
-    world.swap("")
-    assert not world.exchange.clients.heard
-    assert not world.exchange.clients.used_servers.of(KEY)
-    assert not list(world.exchange.links.last_answers.addresses(KEY, names.from_text("edge.example.net")))
-    world.swap(DOCUMENTS)
-    world.client.clear()
-    assert forwarded() == 0
-    assert [outcome(reply) for reply in world.replies()] == ["NXDOMAIN"] * 2
-
-
-@pytest.mark.parametrize(
-    ("fields", "stay"),
-    [({}, True), ({"source": "api"}, True), ({"managed": True, "source": "docker"}, True), (POD, False)],
-    ids=["file", "api", "container", "pod"],
-)
-def test_the_refused_names_of_a_removed_endpoint_stay_unless_it_was_a_pod(fields, stay):
-    world = World()
-    world.change_endpoint(**fields)
-    world.ask(DENIED)
-    records = world.exchange.seen
-    keys = KEY, timed_key(records, KEY), open_ports_key(records, KEY)
-    for key in keys[1:]:
-        records.query(key, WIRE_NAME, world.events[0].verdict, 100.0)
-    world.swap("")
-    assert [bool(records.names(key)) for key in keys] == [stay] * 3
-
-
-@pytest.mark.parametrize(("source", "stay"), [("api", False), ("files", True)])
-def test_of_endpoints_that_programs_add_and_remove_only_the_last_ones_keep_their_names(
-    monkeypatch, source, stay
-):
-    monkeypatch.setattr(seen, "RETIRED", 1)
-    world = World()
-    for who in ("ci", "strict"):
-        world.change_endpoint(who, source=source)
-    world.ask(DENIED)
-    world.ask(DENIED, source=STRICT)
-    world.swap("")
-    assert bool(world.exchange.seen.names(KEY)) == stay
-    assert world.exchange.seen.names("default/strict")
-
-
-def test_an_own_lookup_for_a_removed_endpoint_opens_nothing():
-    world = World(1)
-    stand_in = world.exchange.clients.stand_in(world.endpoint(), b"", WIRE_NAME, CI)
-    wire = dns.message.make_query(NAME, "A").to_wire()
-    world.act(world.exchange.query(wire, CI, world.client, None, 100.0, stream=False, client=stand_in))
-    world.swap("")
-    world.answer_last(WWW)
-    assert world.replies()[-1].rcode() == dns.rcode.REFUSED
-    assert not world.wanted()
-
-
-def test_an_own_lookup_follows_the_rules_in_force():
-    world = World(1)
-    find = world.exchange.clients.stand_in
-    assert find(world.endpoint(), b"", WIRE_NAME).view.verdict(WIRE_NAME).allowed
-    assert find(world.endpoint(), packed("198.51.100.1"), WIRE_NAME), "that is the upstream server"
-    assert not find(world.endpoint(), RED, WIRE_NAME)
-    world.swap(ENDPOINT + native("ci", DENIED))
-    assert not find(world.endpoint(), b"", WIRE_NAME).view.verdict(WIRE_NAME).allowed

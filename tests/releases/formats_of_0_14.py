@@ -1,6 +1,7 @@
 """The formats that 0.14.0 has added, each with a writer and a reader, as in formats.py."""
 
 import asyncio
+import json
 from ipaddress import ip_address, ip_network
 from unittest.mock import AsyncMock, patch
 
@@ -11,7 +12,7 @@ from structlog.testing import capture_logs
 
 from dnsproxy.daemon import last_machines
 from dnsproxy.explain.entries import saving
-from dnsproxy.proxy.records.inherited import InheritedNames
+from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.rules.whereabouts import Link, Sighting, Whereabouts
 from dnsproxy.sources.files import load_documents
 from dnsproxy.sources.grants import TimedGrants
@@ -88,16 +89,18 @@ def read_grant_clients(stored):
 
 
 def write_inherited():
-    names, rows = InheritedNames(), {}
-    names.add("default/tv", [records.NAME])
-    list(names.take(rows, whole=True))
+    """Later releases only keep these rows, for as long as they matter."""
+    seen, rows = Seen(), {}
+    seen.restore({"inherited/default/tv/0": json.dumps([records.NAME.decode()]).encode()}, 0.0, 0.0)
+    list(seen.take(rows, 0.0, 0.0, whole=True))
     return _to_texts(rows)
 
 
 def read_inherited(stored):
-    names = InheritedNames()
-    names.restore(_to_rows(stored))
-    yield f"default/tv has inherited www.test: {records.NAME in names.of('default/tv')}"
+    seen = Seen()
+    seen.restore(_to_rows(stored), 0.0, 0.0)
+    assert not seen.is_inherited("default/tv", (), from_text("own.test"))
+    yield f"default/tv has inherited www.test: {seen.is_inherited('default/tv', (), records.NAME)}"
 
 
 def write_saved_for_a_part():

@@ -4,18 +4,19 @@ import asyncio
 from ipaddress import ip_address, ip_network
 
 from releases import formats
-from releases.formats_of_0_14 import FIRST, SECOND, _grants
+from releases.formats_of_0_14 import FIRST, MAC, SECOND, _grants
 from releases.later_files import _files, _folder, _settings
 from releases.later_state import _to_rows, _to_texts
 from structlog.testing import capture_logs
 
 from dnsproxy.explain.entries import saving
 from dnsproxy.explain.entries.recipients import Recipient
+from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.rules.clients import as_text
 from dnsproxy.sources.files import load_documents
 from dnsproxy.sources.grants import AUDIT
 from dnsproxy.sources.reach import Reach
-from dnsproxy.wire.names import from_text
+from dnsproxy.wire.names import from_text, to_text
 
 NETWORK = {"policies.d/lan.yaml": "clients: [10.0.0.0/8]\nallow: [www.test]\n"}
 
@@ -65,7 +66,32 @@ def read_saved_for_a_machine(stored):
         yield f"{ip_address(address)} may ask: {verdict.allowed}"
 
 
+def write_machines():
+    seen, rows, endpoint = Seen(), {}, _loaded(NETWORK).endpoints.find(FIRST)
+    seen.machines.macs = {FIRST: MAC}
+    machine = seen.machines.meet(FIRST, endpoint)
+    machine.note_lookup(from_text("www.test"), 1.0)
+    seen.connection(endpoint.key, (SECOND, 6, 22), (), 2.0, audited=False, machine=machine)
+    seen.owners.clients[endpoint.key], seen.owners.heirs[endpoint.key] = ["10.0.0.0/8"], None
+    list(seen.take(rows, 3.0, 0.0, whole=True))
+    return _to_texts({key: row for key, row in rows.items() if row})
+
+
+def read_machines(stored):
+    seen = Seen()
+    seen.restore(_to_rows(stored), 0.0, 3.0)
+    for machine in seen.machines:
+        who = f"{ip_address(machine.address)} at {machine.mac.hex(':')}"
+        yield from (f"{who} asked for {to_text(name)} at {last}" for name, last in machine.asked.items())
+        yield from (
+            f"{who} was refused port {each.port} at {each.last}" for each in machine.refusals.values()
+        )
+    yield from (f"{key} has {clients}" for key, clients in seen.owners.clients.items())
+    yield from (f"{key} is an heir" for key in seen.owners.heirs)
+
+
 FORMATS = {
+    "machine": (write_machines, read_machines),
     "grant-reach": (write_reach, read_reach),
     "a saved policy for a machine": (write_saved_for_a_machine, read_saved_for_a_machine),
 }

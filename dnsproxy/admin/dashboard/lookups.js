@@ -60,7 +60,7 @@ function remember(row, endpoint, target, counted, last) {
   const count = counted ?? (former?.count ?? 0) + 1, isListed = counted !== null;
   const senders = [...new Set([...sendersIn(row), ...former?.sentBy ?? []])].slice(0, TOP);
   const rank = former && lookup.at - former.at < CALM ? former.rank : lookup.at;
-  refusals.set(key, {...row, ...lookup, sentBy: senders, shown: shownBy(row), client: row.client ?? former?.client ?? row.clients?.[0],
+  refusals.set(key, {...row, ...lookup, sentBy: senders, shown: shownBy(row), client: row.client ?? row.clients?.[0] ?? former?.client,
     key, endpoint, target, last, count, rank, isListed, heardAt: isListed ? 0 : Date.now()});
 }
 

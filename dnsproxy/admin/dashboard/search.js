@@ -6,7 +6,7 @@ const TRACES = {
   listed: "in its rules: it or dnsproxy asked",
   denied: "refused",
   audited: "passed in audit mode",
-  device: "among its last queries; last active",
+  device: "asked",
 };
 
 async function search() {

@@ -91,7 +91,7 @@ def shortage(state: Daemon, view: View, name: bytes, since: float) -> Shortage |
     bucket = state.exchange.clients.budgets.bucket(view)
     if bucket is None or is_lifted(state, view, name):
         return None
-    for refusal in state.exchange.seen.names(view.endpoint.key, since):
+    for refusal in state.seen.names(view.endpoint.key, since):
         if refusal.name == name and refusal.verdict.reason == USED_UP and not refusal.audited:
             advice = _larger_budget(state, view.endpoint, bucket.size)
             return Shortage(bucket.size, relative(state.clock() - refusal.last), advice)

@@ -29,7 +29,7 @@ from dnsproxy.sources.inside import inside_prefixes
 from dnsproxy.wire.addresses import from_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from dnsproxy.config import Config
@@ -49,6 +49,7 @@ class RecordedTraffic:
     variants: Mapping[str, str] = field(default_factory=dict)
     # If `rows` are only those of one unit, these are all rows of the host. They tell who else uses a name.
     whole_record: Sequence[RecordRow] = ()
+    used_names: Collection[bytes] = ()  # the wire names that its machines have got answers for
     caveat: str | None = None  # why some of its traffic is not recorded
 
 
@@ -98,6 +99,7 @@ def learn_from_rows(
         review_path=review_path,
         parsed=situation.parsed,
         saw_connections=watch.is_on or bool(bare),
+        used_names=record.used_names,
     )
 
     # The daemon itself creates the sets in its own table, so only those of the user can be missing.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -19,7 +19,7 @@ from dnsproxy.explain.entries.proposal import (
     is_only_looked_up,
     propose,
 )
-from dnsproxy.explain.learn import changing_ports, learn, nts_needs, working_units
+from dnsproxy.explain.learn import changing_ports, learn, lost_names, nts_needs, working_units
 from dnsproxy.explain.learn.changed_answers import ChangedAnswers, server_warnings
 from dnsproxy.explain.learn.dyndns_needs import DynDnsNeeds
 from dnsproxy.explain.learn.guesses import PortGuesses
@@ -116,6 +116,7 @@ def learn_rules(
     review_path: Path | None = None,
     parsed: Mapping[str, ParsedFile] | None = None,
     saw_connections: bool = False,
+    used_names: Collection[bytes] = (),
 ) -> LearnedRules:
     """Return rules that allow what passed in audit mode. What was `refused` is only reported.
 
@@ -124,7 +125,8 @@ def learn_rules(
     If the audit `is_timed`, the entries are saved so that no other `running` endpoint gets them. With a
     `review_path`, they are offered for that file, including those that the user has left out before. The
     daemon passes the files that it has `parsed`, since a long list would take seconds. If it
-    `saw_connections` without our firewall, the caller reports them.
+    `saw_connections` without our firewall, the caller reports them. Those of the `used_names` that the new
+    rules would take away get entries too.
     """
     answers = answers or ChangedAnswers()
     audited = [*audited, *answers.stripped]
@@ -139,6 +141,11 @@ def learn_rules(
     chosen = steps.choose_entries(audited, searched, variants, wildcards, answers, senders)
     change, review = steps.change_of_file(chosen, is_audited=is_audited)
     policy = steps.policy_after(change)
+    if kept := list(lost_names.entries(used_names, steps.policy, policy, endpoint)):
+        proposals = [*chosen.proposals, *(proposal for proposal, _ in kept)]
+        chosen = replace(chosen, entries=[*chosen.entries, *kept], proposals=proposals)
+        change, review = steps.change_of_file(chosen, is_audited=is_audited)
+        policy = steps.policy_after(change)
     warnings, is_complete = steps.warnings(chosen, policy, audited, refused, saw_connections=saw_connections)
 
     deciding = policy.selection(endpoint).deciding
@@ -336,7 +343,10 @@ class _Steps:
             brought_back = left_out.brought_back(self.texts, self.policy, policy, endpoint)
             found += (f"Warning: {text}." for text in brought_back)
         cut_off = self._newly_restricted(policy)
-        found += self._about_other_policies(policy, cut_off)
+        found += self._about_other_policies(cut_off)
+        found += lost_names.warnings(
+            self.policy, policy, endpoint, {each.subject for each in chosen.proposals}
+        )
         changing = list(changing_ports.find(chosen.allowable, chosen.wanted, policy, endpoint))
         found += _port_warnings(changing, endpoint, "the review" if self.review_path else "--apply")
         portless = {f"{proposal.subject}." for proposal in chosen.proposals if proposal.ports == ()}
@@ -364,8 +374,8 @@ class _Steps:
         free = (each for each in others if not self.policy.selection(each).is_enforced)
         return sorted(each.key for each in free if policy.selection(each).is_enforced)
 
-    def _about_other_policies(self, policy: Policy, cut_off: Sequence[str]) -> Iterator[str]:
-        """Yield who else gets the new `policy`, and which files stop allowing the endpoint anything."""
+    def _about_other_policies(self, cut_off: Sequence[str]) -> Iterator[str]:
+        """Yield who else gets the new policy."""
         endpoint = self.endpoint
         # Only the daemon knows which MAC addresses are in a network.
         candidates = self.running() if endpoint.selector_values else self.table.endpoints
@@ -377,11 +387,6 @@ class _Steps:
             yield f"These endpoints are among its clients, and get the same policy: {', '.join(others)}"
         elif others and not (self.edits_policy or self.review_path):
             yield f"Endpoints with the same labels get the same policy: {', '.join(others)}"
-        withheld_before = {statement.title for statement in self.policy.withheld(endpoint)}
-        for statement in policy.withheld(endpoint):
-            if statement.title not in withheld_before:
-                yield f"Warning: {statement.place.file} is for its address, and then allows it nothing."
-                yield "  To keep those names, add its MAC address to `clients` there."
 
 
 def _variant_lines(

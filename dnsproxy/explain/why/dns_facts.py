@@ -63,7 +63,7 @@ def _answering_servers(state: Daemon, inquiry: Inquiry) -> tuple[str, ...]:
 def _denied_alias(state: Daemon, inquiry: Inquiry) -> str:
     """Return the target of a CNAME that the endpoint has asked for itself, and was denied."""
     since, view = state.clock() - RECENT, inquiry.place.view
-    asked = {each.name for each in state.exchange.seen.names(view.endpoint.key) if each.last >= since}
+    asked = {each.name for each in state.seen.names(view.endpoint.key) if each.last >= since}
     if inquiry.reply is None or state.exchange.links.may_follow(view.verdict(inquiry.name)):
         return ""  # The targets are unknown, or allowed by now.
     targets = asked.intersection(inquiry.reply.cnames)

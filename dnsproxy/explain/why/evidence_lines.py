@@ -39,7 +39,7 @@ JUST: Final = 120.0  # seconds in which the refusal of something else may be the
 
 async def about_senders(state: Daemon, inquiry: Inquiry) -> list[Evidence]:
     """Return a line for each sender of the refused connection whose lookups bypass the proxy."""
-    senders = state.exchange.seen.senders(inquiry.place.key, inquiry.attempt) if inquiry.attempt else []
+    senders = state.seen.senders(inquiry.place.key, inquiry.attempt) if inquiry.attempt else []
     return await guest_dns.exempt_senders(state.settings.firewall.resolver_users, senders)
 
 

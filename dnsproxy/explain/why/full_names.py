@@ -62,7 +62,7 @@ def _refused_full_names(state: Daemon, endpoint: Endpoint, name: bytes) -> list[
     view = state.plan.places[endpoint.key].view
     refused = [
         each
-        for each in state.exchange.seen.names(endpoint.key, state.clock() - RECENT)[:LATEST]
+        for each in state.seen.names(endpoint.key, state.clock() - RECENT)[:LATEST]
         if search_list.may_be_variant(each.name, name) and not view.verdict(each.name).allowed
     ]
     # `nas.example.org` may be a site of its own, unlike `nas.lan`. Otherwise the resolver's order counts.

@@ -217,7 +217,7 @@ def _last_attempt(
 ) -> SeenConnection | None:
     """Return the last refused connection to the target, or to one of the addresses `found` for it."""
     since = state.clock() - RECENT
-    for refused in state.exchange.seen.connections(endpoint.key):
+    for refused in state.seen.connections(endpoint.key):
         about = is_about(refused, target) or (refused.address in found and same_port(refused, target.port))
         # Other sites on the same address may have been refused, and say nothing about this one.
         about = about and refused.server_name in (None, b"", target.name)
@@ -228,7 +228,7 @@ def _last_attempt(
 
 def _has_left_no_trace(state: Daemon, place: Place) -> bool:
     """Tell whether an endpoint has left no trace but those of our own questions."""
-    key, seen = place.key, state.exchange.seen
+    key, seen = place.key, state.seen
     probed = state.probed.get(key, set())
     learned = any(name not in probed for name in place.cache.walk())
     # Once we have asked for a name, an expired address may be from our own question.

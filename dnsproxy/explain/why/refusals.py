@@ -8,16 +8,18 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from dnsproxy.explain.why.causes import on_port
 from dnsproxy.explain.why.evidence import Evidence
 from dnsproxy.explain.why.targets import Target
-from dnsproxy.proxy.records.seen_entries import SeenConnection, SeenName
+from dnsproxy.proxy.records.seen_entries import SeenConnection, SeenName, subject_of
 from dnsproxy.proxy.records.senders import in_words
 from dnsproxy.rules import icmp
+from dnsproxy.rules.singling import is_one_machine
 from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.explain.daemon import Daemon
+    from dnsproxy.proxy.records.machines import MachineRecord
     from dnsproxy.rules.compiled import Port
 
 
@@ -25,6 +27,7 @@ Refusal: TypeAlias = SeenName | SeenConnection
 
 RECENT: Final = 3_600.0  # seconds in which a refusal counts for the answer
 SHOWN: Final = 8  # lines of one kind, and endpoints that are looked at
+NAMED: Final = 3  # machines in one line
 
 
 def refusals_of(state: Daemon, key: str) -> list[Refusal]:
@@ -32,7 +35,7 @@ def refusals_of(state: Daemon, key: str) -> list[Refusal]:
 
     In audit mode nothing is refused.
     """
-    seen = state.exchange.seen
+    seen = state.seen
     found: list[Refusal] = [*seen.names(key), *seen.connections(key)]
     return sorted((each for each in found if not each.audited), key=lambda each: -each.last)
 
@@ -70,12 +73,41 @@ def is_about(refusal: Refusal, target: Target) -> bool:
     return same and same_port(refusal, target.port)
 
 
+def crowds(state: Daemon) -> dict[str, list[MachineRecord]]:
+    """Return the records of the machines that share an endpoint with others, by the key of that."""
+    table = state.endpoints()
+    by_endpoint = state.seen.machines.by_endpoint(table)
+    return {key: records for key, records in by_endpoint.items() if not is_one_machine(table.claims[key])}
+
+
+def times_of(records: Sequence[MachineRecord], entry: Refusal) -> dict[bytes, float]:
+    """Return the addresses of the machines that have a share in an entry, each with its last time."""
+    subject = subject_of(entry)
+    if isinstance(entry, SeenName) and entry.audited:
+        return {each.address: each.asked[entry.name] for each in records if entry.name in each.asked}
+    return {each.address: each.refusals[subject].last for each in records if subject in each.refusals}
+
+
+def machines_of(records: Sequence[MachineRecord], entry: Refusal) -> list[str]:
+    """Return the addresses of the machines that have a share in an entry, the last one first."""
+    return last_first(times_of(records, entry))
+
+
+def last_first(times: Mapping[bytes, float]) -> list[str]:
+    """Return some packed addresses as text, in the order of their times."""
+    return [addresses.to_text(address) for address in sorted(times, key=times.__getitem__, reverse=True)]
+
+
 def refusal_evidence(state: Daemon, key: str, refusals: Iterable[Refusal]) -> Iterator[Evidence]:
     """Yield a line for each of the first few among some refusals of an endpoint."""
+    records = crowds(state).get(key, [])
     for each in islice(refusals, SHOWN):
         told = refusal_text(state, each)
-        if senders := state.exchange.seen.senders(key, each):
+        if senders := state.seen.senders(key, each):
             told += f" from {in_words(senders)}"
+        if not state.machine_in_question and (machines := machines_of(records, each)):
+            others = f" and {len(machines) - NAMED} more" if len(machines) > NAMED else ""
+            told += f" from {', '.join(machines[:NAMED])}{others}"
         times = "once," if each.times == 1 else f"{each.times} times, last"
         reason = f": {each.reason}" if isinstance(each, SeenConnection) and each.reason else ""
         yield Evidence("refused", f"{told}, {times} {relative(state.clock() - each.last)}{reason}")

@@ -58,7 +58,7 @@ def is_multicast_name(state: Daemon, inquiry: Inquiry) -> bool:
         return False
     if inquiry.reply:  # DNS does know the name if private addresses were stripped from its answer.
         return not unpermitted_addresses(state, inquiry)
-    return all(refusal.name != name for refusal in state.exchange.seen.names(inquiry.endpoint.key))
+    return all(refusal.name != name for refusal in state.seen.names(inquiry.endpoint.key))
 
 
 def blocked_multicast(state: Daemon) -> Explained | None:
@@ -87,7 +87,7 @@ def refused_transfer(state: Daemon, inquiry: Inquiry) -> Explanation | None:
     """Return the explanation for a name without a port, if that was last refused for a zone transfer."""
     if inquiry.target.port or not inquiry.target.name:
         return None
-    for refusal in state.exchange.seen.names(inquiry.endpoint.key, state.clock() - RECENT):
+    for refusal in state.seen.names(inquiry.endpoint.key, state.clock() - RECENT):
         if refusal.name == inquiry.name and refusal.verdict.reason == NO_TRANSFER.reason:
             return detours.refused_transfer(state.plan.policy, inquiry.endpoint, plain(inquiry.name))
     return None

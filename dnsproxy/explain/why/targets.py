@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.rules import containers, icmp
 from dnsproxy.rules.clients import as_text
@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
 _match_host_port_protocol = re.compile(r"(\[.+\]|[^/:]+|[0-9a-fA-F:.]+)(?::(\d{1,5})(?:/(\w+))?)?").fullmatch
 _match_protocol_number = re.compile(r"(.+):protocol-(\d{1,3})").fullmatch
+
+_MAC_SIZE: Final = 6
+_is_mac = re.compile(r"[0-9a-fA-F]{2}(:[0-9a-fA-F]{2}){5}").fullmatch
 
 
 class Target(NamedTuple):
@@ -79,6 +82,23 @@ def read_client(table: EndpointTable, text: str) -> Endpoint | str | None:
         return table.find(addresses.from_text(text)) or text
     except ValueError:
         return None
+
+
+def read_machine(table: EndpointTable, text: str) -> bytes | None:
+    """Return the packed IP or MAC address by which a text names one machine, or None for any other text."""
+    if table.named(text) is not None:
+        return None
+    if _is_mac(text):
+        return bytes.fromhex(text.replace(":", ""))
+    try:
+        return addresses.from_text(text)
+    except ValueError:
+        return None
+
+
+def machine_text(address: bytes) -> str:
+    """Return a result of `read_machine` as text."""
+    return address.hex(":") if len(address) == _MAC_SIZE else addresses.to_text(address)
 
 
 def namesakes(table: EndpointTable, text: str) -> list[str]:

@@ -38,7 +38,7 @@ _match_service = re.compile(r"[^.]+\.(?P<namespace>[^.]+)\.svc\.").match  # SERV
 
 def wanted_names(state: Daemon, key: str, latest: int | None = LATEST) -> dict[bytes, bytes]:
     """Return the name that the program wanted, for each variant among the `latest` refused names."""
-    return wanted_among(state, key, state.exchange.seen.names(key)[:latest])
+    return wanted_among(state, key, state.seen.names(key)[:latest])
 
 
 def wanted_among(state: Daemon, key: str, seen: list[SeenName]) -> dict[bytes, bytes]:
@@ -125,7 +125,7 @@ def service_lines(state: Daemon, endpoint: Endpoint, name: bytes) -> Iterator[Ev
         yield Evidence("search", "if this is a Service, it also needs `cidrs` with its address")
         return
     labels = name.removesuffix(ROOT)
-    for refused in state.exchange.seen.names(endpoint.key)[:LATEST]:
+    for refused in state.seen.names(endpoint.key)[:LATEST]:
         if refused.name.startswith(labels) and (service := _match_service(plain(refused.name))):
             advice = f"allow {plain(refused.name)}, with `cidrs`"
             yield Evidence(
@@ -141,7 +141,7 @@ async def needless_variants(state: Daemon, endpoint: Endpoint) -> dict[bytes, by
     may exist, such as `db.prod.lan` after `db.prod`, or the target of a CNAME. The record of audit mode has
     no answers, so these names are looked up again. In doubt, a name is needed.
     """
-    seen, key = state.exchange.seen, endpoint.key
+    seen, key = state.seen, endpoint.key
     entries = {each.name: each for each in seen.names(key)}
     connected: set[bytes] = set()
     for connection in seen.connections(key):

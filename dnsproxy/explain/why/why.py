@@ -73,6 +73,7 @@ from dnsproxy.explain.why.targets import (
     namesakes,
     no_such_endpoint,
     read_client,
+    read_machine,
     read_target,
     replicas_of,
     where_to_look,
@@ -125,6 +126,8 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
         raise ValueError(no_such_endpoint(state.endpoints(), client))
     if text and who is None:
         return await _for_any_client(state, text)
+    if who is not None:
+        state = state.about_machine(who, read_machine(state.endpoints(), client or text))
     if text and client and who is not None:
         target = read_target(text)
         # A pod's resolver completes short names such as `db`, unless they end with a dot.
@@ -185,7 +188,7 @@ async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explaine
         told = Evidence("refused", f"{plain(stranger.name)}, {relative(state.clock() - stranger_at)}")
         return _explained(_explain_stranger(state, stranger), [told])
     if last is None:
-        whom = "anybody" if who is None else who.key
+        whom = "anybody" if who is None else state.machine_in_question or who.key
         advice = "dnsproxy status   # if something fails all the same"
         nothing = Explanation(f"nothing was refused to {whom} in the last week", advice, fine=True)
         return _explained((caveat_of(state, who) if who else None) or nothing)
@@ -239,7 +242,7 @@ def _as_service(state: Daemon, who: Endpoint, target: Target) -> Target:
         return target
     short, suffix = plain(target.name), f"svc.{state.cluster_domain()}"
     services = f"{short}.{who.namespace}.{suffix}", f"{short}.{suffix}"
-    refused = {plain(each.name): each.name for each in state.exchange.seen.names(who.key)}
+    refused = {plain(each.name): each.name for each in state.seen.names(who.key)}
     return next((target._replace(name=refused[name]) for name in services if name in refused), target)
 
 
@@ -314,12 +317,14 @@ def _client_in(state: Daemon, text: str) -> Endpoint | str | None:
     ):
         return who
     address = addresses.from_text(text)
-    return who if any(each.source == address for each in state.exchange.clients.of(who)) else None
+    record = state.seen.machines.at(address)  # It outlives a reload and a restart.
+    has_asked = any(each.source == address for each in state.exchange.clients.of(who))
+    return who if has_asked or (record is not None and (record.asked or record.refusals)) else None
 
 
 def _container_of_service(state: Daemon, text: str) -> Endpoint | None:
     """Return the container that stands for a Compose service. All replicas share one record of refusals."""
-    workloads = state.exchange.seen.workloads.known
+    workloads = state.seen.workloads.known
     if replicas := replicas_of(state.endpoints(), text):
         preferred = {workload.endpoint for workload in workloads.values()}
         return max(replicas, key=lambda replica: replica.key in preferred)
@@ -375,7 +380,7 @@ async def _explain_for_most_concerned(state: Daemon, target: Target) -> Explaine
         # Among endpoints that are equally concerned, the one with the newest refusal comes first.
         order = -last or _order_without_refusal(state, place.view.endpoint)
         # In audit mode, the record may be the only trace of a query.
-        is_recorded = any(is_about(each, target) for each in state.exchange.seen.names(place.key))
+        is_recorded = any(is_about(each, target) for each in state.seen.names(place.key))
         ranked.append((_concern(place, target, refused=last > 0, is_recorded=is_recorded), order, place))
     ranked.sort(key=lambda each: each[:2])
     concerned = [place for concern, _, place in ranked if concern == ranked[0][0]]

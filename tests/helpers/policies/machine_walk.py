@@ -5,6 +5,7 @@ Nothing here uses the package. A machine with the number 5 on link 1 has 10.1.0.
 
 import json
 import random
+import re
 from dataclasses import dataclass, field
 from ipaddress import ip_network
 from itertools import product
@@ -139,6 +140,7 @@ class Walk:
         self.granted = []
         self.gifts = []  # those since the last edit
         self.steps = []
+        self.refused = {}  # who was really refused each name of `check_why`, and at which address
 
     def files(self):
         """Return the texts of the policy files by their names."""
@@ -303,6 +305,25 @@ class Walk:
                 has_name = router.resolves(machine, version, gift.name)
                 assert expected in (None, has_name), f"{machine} and {gift} over IPv{version}"
 
+    def check_why(self, router):
+        """Let each machine ask for a new name, and compare what is on record with what it was refused."""
+        machines, number = self._present(), len(self.steps)
+        for machine in machines:
+            name = f"{machine.name}-{number}.why.test"
+            if not router.answers(machine, 4, name):
+                self.refused[name] = machine, machine.address()
+
+        def names_in(text):
+            return set(re.findall(r"\w+-\d+\.why\.test", text))
+
+        for machine in machines:
+            own = {name: address for name, (other, address) in self.refused.items() if other is machine}
+            at_this_address = {name for name, address in own.items() if address == machine.address()}
+            assert at_this_address <= names_in(router.refusals(machine.address())) <= own.keys(), machine
+            if machine is machines[number % len(machines)]:  # It takes longer, so the machines take turns.
+                latest = {f"{machine.name}-{number}.why.test"} & own.keys()
+                assert latest <= names_in(router.why(machine.address())) <= own.keys(), machine
+
     def _may_keep_network(self, machine):
         """A guess lifts no policy, so an Endpoint that refuses nothing has that of a wider one in IPv6."""
         whole, _ = policies_of(machine, self.listings.values())
@@ -310,8 +331,8 @@ class Walk:
             each.is_endpoint and each.rules for each in self.listings.values()
         )
 
-    def take(self, router, steps):
-        """Take some steps, and check the result of each."""
+    def take(self, router, steps, *, with_why=False):
+        """Take some steps, and check the result of each. Only a router that gets queries can tell `why`."""
         choices = [self.write_file] * 4 + [self.move] * 3 + [self.write_endpoint] * 2
         choices += [self.remove, self.reorder, self.restart, self.audit, *[self.save, self.grant] * 2]
         for _ in range(steps):
@@ -320,6 +341,8 @@ class Walk:
             try:
                 step(router)
                 router.await_result(self.check)
+                if with_why:
+                    self.check_why(router)
             except AssertionError as error:
                 error.add_note("\n".join(map(str, [self.steps, *self.listings.items(), router.endpoints()])))
                 raise

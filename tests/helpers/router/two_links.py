@@ -179,6 +179,12 @@ class TwoLinks(Home):
             if grant.get("audit"):
                 self.admin("DELETE", f"/v1/grants/{grant['number']}")
 
+    def why(self, address):
+        return str(self.admin("GET", f"/v1/why?target={address}"))
+
+    def refusals(self, address):
+        return str(self.admin("GET", f"/v1/seen?endpoint={address}&verdict=denied"))
+
     def endpoints(self):
         """Return the names of the endpoints. Their addresses include those that were only found."""
         return {row["endpoint-id"] for row in self.admin("GET", "/v1/endpoints")}

@@ -231,7 +231,7 @@ def test_changed_answers_are_stored_apart_from_the_rows_that_older_releases_read
 
     world = observed()
     world.look_up("www.example.com", server=CHOSEN)
-    stored = rows(world.exchange.seen)
+    stored = {key: row for key, row in rows(world.exchange.seen).items() if not key.startswith("machine/")}
     asked, tried = json.loads(stored[f"seen/{KEY}"])
     assert (len(asked), tried) == (1, [])
 

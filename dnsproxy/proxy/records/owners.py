@@ -1,0 +1,78 @@
+"""Whose the records and the names of each endpoint are, since both are stored under its key.
+
+A key says little. A file can be renamed, be away for a while, or get another device while no daemon runs. So
+the clients of each endpoint of the files are stored beside its record, which follows them (daemon/moves.py).
+
+An *heir* has got the addresses of an endpoint that had other machines too, as when a television leaves its
+network. Of its names, only those are its own that its machines have asked for (`machines.py`).
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.util.stored import skipping_unreadable
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from dnsproxy.proxy.records.seen_rows import Rows
+
+MEMO: Final = "record-owners"
+LISTED_MEMO: Final = "inherited/"  # 0.14.0 had no records of machines, and listed the names of each heir.
+
+
+class Owners:
+    """The clients and the heirs, by the key of the endpoint."""
+
+    def __init__(self) -> None:
+        self.clients: dict[str, list[str]] = {}  # sorted; also of a removed endpoint that has left a record
+        # The names that other machines may have asked for. None stands for all names of the heir.
+        self.heirs: dict[str, set[bytes] | None] = {}
+        self._listed_rows: dict[str, bytes] = {}  # They stay as they are until their heir is no longer one.
+        self._stored: tuple[dict[str, list[str]], list[str]] | None = ({}, [])
+
+    def is_in_doubt(self, endpoint: str, name: bytes) -> bool:
+        """Tell whether an endpoint may have a wire name although none of its machines has asked for it."""
+        names = self.heirs.get(endpoint, ())
+        return names is None or name in names
+
+    def take(self, rows: Rows, *, whole: bool) -> None:
+        """Add rows as `Seen.take` does."""
+        content = dict(self.clients), sorted(key for key, names in self.heirs.items() if names is None)
+        if content != self._stored or (whole and any(content)):
+            rows[MEMO], self._stored = json.dumps(content).encode(), content
+        for key in list(self._listed_rows):
+            if not self.heirs.get(_heir_of(key)):
+                rows[key] = None
+                del self._listed_rows[key]
+            elif whole:
+                rows[key] = self._listed_rows[key]
+
+    def give_back(self, keys: Iterable[str]) -> None:
+        """Count rows as changed again, since they were not written."""
+        for key in keys:
+            if key == MEMO:
+                self._stored = None
+            elif key.startswith(LISTED_MEMO):
+                self._listed_rows.setdefault(key, b"[]")
+
+    def restore(self, memo: Mapping[str, bytes]) -> None:
+        """Take over the rows of the last process."""
+        self._listed_rows = {key: row for key, row in memo.items() if key.startswith(LISTED_MEMO)}
+        listed: dict[str, set[bytes]] = {}
+        for key, row in self._listed_rows.items():
+            with skipping_unreadable(key):
+                names = [text.encode("latin-1") for text in json.loads(row)]
+                listed.setdefault(_heir_of(key), set()).update(names)
+        self.clients, self.heirs, self._stored = {}, dict(listed), None
+        with skipping_unreadable(MEMO):
+            clients, heirs = json.loads(memo.get(MEMO, b"[{}, []]"))
+            self.clients = {key: sorted(map(str, texts)) for key, texts in dict(clients).items()}
+            self.heirs |= dict.fromkeys(heirs)
+            self._stored = dict(self.clients), heirs
+
+
+def _heir_of(row: str) -> str:
+    return row.removeprefix(LISTED_MEMO).rpartition("/")[0]

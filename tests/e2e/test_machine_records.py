@@ -1,0 +1,78 @@
+"""Questions about one machine of a network, with the real daemon and real packets."""
+
+import json
+import subprocess
+import sys
+from dataclasses import replace
+
+import pytest
+from helpers.patience import wait_for
+from helpers.policies.machine_walk import NAMES, Machine
+from helpers.router.two_links import TARGETS, two_links
+
+pytestmark = pytest.mark.kernel
+
+A, B, C = NAMES
+TV, PC = Machine("tv", 1, 5, "02:00:00:00:00:05"), Machine("pc", 1, 20, "02:00:00:00:00:06")
+LAN = {"lan.yaml": json.dumps({"clients": ["10.1.0.0/24", "fd00:1::/64"], "allow": [A, B]})}
+
+
+@pytest.fixture
+def router():
+    with two_links() as made:
+        made.place(TV)
+        made.place(PC)
+        made.edit(LAN)
+        yield made
+
+
+def shown(router, *words):
+    output = router.run(*words)
+    return [each for each in (A, B, "tv4.test", "tv6.test", "pc.test", TARGETS[C][4]) if each in output]
+
+
+def test_why_and_the_cache_show_one_machine_through_a_restart_a_new_endpoint_and_a_new_holder(router):
+    assert router.answers(TV, 4, A)
+    assert router.answers(PC, 4, B)
+    for machine, version, name in (TV, 4, "tv4.test"), (TV, 6, "tv6.test"), (PC, 4, "pc.test"):
+        assert not router.answers(machine, version, name)
+    assert not router.connects(PC, 4, C)
+    wait_for(lambda: TARGETS[C][4] in router.refusals(PC.address()), "the kernel's report")
+    router.restart()
+
+    assert shown(router, "why", TV.address()) == ["tv4.test", "tv6.test"]
+    assert shown(router, "why", PC.address()) == ["pc.test", TARGETS[C][4]]
+    assert "nothing was refused to 10.1.0.99" in router.run("why", "10.1.0.99")
+    of_network = router.run("why", "lan")
+    assert "tv4.test from 10.1.0.5," in of_network
+    assert "pc.test from 10.1.0.20," in of_network
+    assert shown(router, "cache", "list", "-e", TV.address()) == [A]
+    rows = json.loads(router.run("cache", "list", "-o", "json"))
+    assert {row["fqdn"]: row["clients"] for row in rows if row["clients"]} == {
+        f"{A}.": [TV.address()],
+        f"{B}.": [PC.address()],
+    }
+
+    router.edit(LAN | {"tv.yaml": json.dumps({"clients": [TV.mac], "deny": []})})
+    assert shown(router, "why", "tv") == ["tv4.test", "tv6.test"]
+
+    router.place(replace(PC, number=21))
+    newcomer = Machine("new", 1, PC.number, "02:00:00:00:00:08")
+    router.place(newcomer)
+    assert router.answers(newcomer, 4, A)
+    assert shown(router, "why", newcomer.address()) == []
+    assert shown(router, "cache", "list", "-e", newcomer.address()) == [A]
+
+
+@pytest.mark.parametrize(("typed", "senders"), [(TV.address(), [TV]), ("lan", [PC, TV])])
+def test_monitor_shows_one_machine_or_names_each(router, typed, senders):
+    command = sys.executable, "-m", "dnsproxy", "monitor", "-e", typed, "--config", str(router.config)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as monitor:
+        try:
+            wait_for(lambda: router.admin("GET", "/v1/status")["events"]["subscribers"], "the monitor")
+            for machine in PC, TV:
+                assert not router.answers(machine, 4, f"{machine.name}.test")
+            for machine in senders:
+                assert f"default/lan [{machine.address()}] {machine.name}.test" in monitor.stdout.readline()
+        finally:
+            monitor.terminate()
