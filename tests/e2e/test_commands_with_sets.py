@@ -130,10 +130,10 @@ def test_a_learned_policy_fills_the_sets(site, policy):
 
 
 @pytest.mark.parametrize("allowed", ["[]", "[lan.example.com]"])
-def test_an_audit_that_changes_answers_learns_only_usable_private_addresses(site, allowed):
+def test_an_audit_beside_a_block_list_learns_only_usable_private_addresses(site, allowed):
     start(site, NATIVE.replace("MODE", "audit").replace("[]", allowed) + BLOCK_LIST)
     assert resolve(site, "lan") == ["10.2.0.5"]
-    assert resolve(site, "link") == []
+    assert resolve(site, "link") == ["169.254.1.1"]
     assert resolve(site, "blocked", "corp.lan") == ["0.0.0.0"]
 
     said = run(site, "dnsproxy learn host")

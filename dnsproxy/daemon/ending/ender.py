@@ -21,8 +21,10 @@ docs/design/ending.md has the reasons.
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 import structlog
@@ -79,6 +81,7 @@ class ConnectionEnder:
         self._guard = NftGuard(self._sets, own_table)
         self._losses = Losses()
         self._ended = EndedFlows()
+        self._guard_due_at = -inf  # when its elements have to be written again
         self._withdrawn_at = time.monotonic()
         self._lifted_at: dict[Filler, float] = {}  # when no rule last read the sets of each waiting filler
         self._have_rules_returned = False  # for one of those fillers
@@ -109,6 +112,8 @@ class ConnectionEnder:
         while True:
             began = time.monotonic()
             for event in repairs, guard_changes, loads:
+                if event.is_set():
+                    self._guard_due_at = -inf
                 event.clear()
             await self._try_review()
 
@@ -121,9 +126,13 @@ class ConnectionEnder:
                 # Some programs change their rules all the time, so the reviews of loads have to rest.
                 rested_at = time.monotonic() + min(RESTS * (time.monotonic() - began), PERIOD)
                 changes = (_after(each, not_before=rested_at) for each in (repairs, guard_changes, loads))
-                await first(has_news, *changes, asyncio.sleep(pause))
+                await first(has_news, *changes, asyncio.sleep(min(pause, self._seconds_to_renewal())))
             else:
                 await first(has_news, repairs.wait(), guard_changes.wait())
+
+    def _seconds_to_renewal(self) -> float:
+        is_scheduled = bool(self._ended) and self._guard_due_at > -inf
+        return self._guard_due_at - time.monotonic() if is_scheduled else inf
 
     async def _try_review(self) -> None:
         """Make a review. After an error, the next edit must not wait for a restart of the task."""
@@ -132,7 +141,7 @@ class ConnectionEnder:
         except DnsproxyError as error:
             if str(error) != self.problem:
                 log.warning("cannot end the connections of withdrawn names; retrying", error=str(error))
-            self.problem = str(error)
+            self.problem, self._guard_due_at = str(error), -inf
         else:
             self.problem = ""
         finally:
@@ -148,13 +157,17 @@ class ConnectionEnder:
             await self._end_connections()
         if not self._ended or self._plan.force.switched_off:
             await self._guard.replace([])
+            self._guard_due_at = -inf
 
     async def _end_connections(self) -> None:
         """Restore the guard for the connections that have ended earlier, and then end the present ones."""
         earlier = await self._earlier_suspects()
-        rulings, _ = await self._judge(earlier, sets=set())
-        guarded = [suspect.flow for suspect, ruling in rulings if not ruling.is_admitted]
-        guard_error = await _error_of(self._guard.replace(list(guarded_packets(guarded))))
+        guarded, guard_error = [], None
+        # An edit changes nothing for thousands of earlier connections, and must not wait for them.
+        if time.monotonic() >= self._guard_due_at:
+            self._guard_due_at = time.monotonic() + PERIOD
+            guarded = await self._to_guard(earlier)
+            guard_error = await _error_of(self._guard.replace(list(guarded_packets(guarded))))
 
         entries = await self._entries()
         present = await _in_steps(self._losses.suspects(self._plan, entries))
@@ -187,6 +200,14 @@ class ConnectionEnder:
         suspects = await _in_steps(self._losses.suspects(self._plan, list(self._ended)))
         self._ended = EndedFlows({suspect.flow: self._ended[suspect.flow] for suspect in suspects})
         return suspects
+
+    async def _to_guard(self, earlier: list[Suspect]) -> list[Tracked]:
+        """Return the ended connections, without those that a server may open again."""
+        # TCP begins anew with a SYN, which the guard never stops. So it needs no ruling.
+        streams = [each.flow for each in earlier if each.flow.original.protocol == socket.IPPROTO_TCP]
+        others = [each for each in earlier if each.flow.original.protocol != socket.IPPROTO_TCP]
+        rulings, _ = await self._judge(others, sets=set())
+        return streams + [suspect.flow for suspect, ruling in rulings if not ruling.is_admitted]
 
     def _note_ended(self, ending: list[Tracked], entries: Iterable[flows.LiveEntry]) -> list[Tracked]:
         """Bring the record of ended connections up to date. Return those that the guard has yet to get."""

@@ -11,7 +11,7 @@ import socket
 import time
 from contextlib import closing
 from functools import cache, cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dnsproxy.daemon.ending.losses import PING_TYPES, Ruling
 from dnsproxy.errors import KernelError
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
     from dnsproxy.daemon.ending.fillers import SetId
     from dnsproxy.daemon.ending.losses import Rulings, Suspect
     from dnsproxy.linux.flows import Tracked
+
+
+_STEP: Final = 0.002  # seconds of CPU time before queries have their turn
 
 
 def judge(suspects: Sequence[Suspect], sets: Iterable[SetId] = ()) -> Rulings:
@@ -59,6 +62,7 @@ class _RuleReading:
     def __init__(self, connection: Connection, diag: socket.socket) -> None:
         self._ruleset = Ruleset(connection, ours=None)
         self._diag = diag
+        self._pause_at = 0.0  # in the CPU time of this thread
         self._interface_towards = cache(interfaces.towards)
         self._has_legacy_tables = cache(has_legacy_tables)
 
@@ -69,7 +73,9 @@ class _RuleReading:
 
     def ruling(self, suspect: Suspect) -> Ruling:
         """Run the rules for one connection."""
-        time.sleep(conntrack.SWITCH)  # Otherwise the event loop would wait 5 ms for each of its turns.
+        if time.thread_time() >= self._pause_at:
+            time.sleep(conntrack.SWITCH)  # Otherwise the event loop would wait 5 ms for each of its turns.
+            self._pause_at = time.thread_time() + _STEP
         packet = self._first_packet(suspect)
         # Conntrack has told us the result of NAT, so such a chain matters only if it can drop the packet.
         outcomes = self._ruleset.passage(packet).outcomes
