@@ -146,7 +146,9 @@ def test_an_audit_beside_a_block_list_learns_only_usable_private_addresses(site,
     run(site, "dnsproxy learn host --apply")
     resolve(site, "lan")
     assert "10.2.0.5" in site.router.run("nft", "list", "set", "inet", "mine", "allowed4").stdout
-    assert resolve(site, "link") == []
+    # The audit has passed that address on, as one without a block list does, so the program keeps it.
+    assert resolve(site, "link") == ["169.254.1.1"]
+    assert "169.254.0.0" not in said
 
 
 def test_a_private_address_in_a_denied_network_is_not_learned(site):
