@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import subprocess
-from contextlib import contextmanager
+import time
+from contextlib import closing, contextmanager
 
 import pytest
+import uvloop
 from helpers import needs
 from helpers.netns import entered, network_namespace
 from helpers.patience import soon
 
 from dnsproxy.demo.lab import wait_until_local
-from dnsproxy.linux.neighbours import Neighbours
+from dnsproxy.linux.neighbours import WAIT, Neighbours
 from dnsproxy.wire.addresses import NOBODY
 from dnsproxy.wire.addresses import from_text as address
 
@@ -110,6 +112,32 @@ def test_an_address_without_a_machine_on_this_link_is_answered_as_well(where, ex
 
     with cable():
         asyncio.run(main())
+
+
+def test_a_sender_behind_a_router_is_not_taken_for_forged_after_a_stall():
+    table, far = None, address("198.51.100.1")
+
+    class Server(asyncio.DatagramProtocol):
+        answered = asyncio.Event()
+
+        def datagram_received(self, _data, _sender):
+            table.ask(far, lambda now: self.answered.set())
+            time.sleep(WAIT + 0.01)  # After this stall, uvloop runs the timer before it reads any socket.
+
+    async def main():
+        nonlocal table
+        table = Neighbours({}, lambda address: None)
+        table.start()
+        transport, server = await asyncio.get_running_loop().create_datagram_endpoint(
+            Server, ("127.0.0.1", 0)
+        )
+        with closing(table), closing(transport):
+            transport.sendto(b"query", transport.get_extra_info("sockname"))
+            await server.answered.wait()
+        assert table.macs[far] == b""
+
+    with cable():
+        uvloop.run(main())
 
 
 def test_an_address_that_moves_to_another_machine_is_reported():
