@@ -33,7 +33,7 @@ class RecipientRow(Row):
     @classmethod
     def of(cls, recipient: Recipient) -> RecipientRow:
         """Return the row of a recipient."""
-        endpoint, machine, file = recipient
+        endpoint, machine, file, _ = recipient
         return cls(endpoint.key, as_text(machine) if machine else None, file.name if file else None)
 
 

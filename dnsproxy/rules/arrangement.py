@@ -128,10 +128,11 @@ def _arrange(
     """Return some endpoints as the short files leave them, and the further endpoints that these need."""
     directory = directory_of(endpoints, stated)
     made: list[Endpoint] = []
+    named: frozenset[Client] = frozenset()
     if directory is not None:
         replacements, made = _endpoints_of(directory, _relevant_part(directory, whereabouts))
-        endpoints, machines = _replaced(endpoints, replacements), machines | directory.named_machines
-    replacements, singled = single_out([*endpoints, *made], machines)
+        endpoints, named = _replaced(endpoints, replacements), directory.named_machines
+    replacements, singled = single_out([*endpoints, *made], machines, named)
     return _replaced(endpoints, replacements), [*_replaced(made, replacements), *singled]
 
 

@@ -25,7 +25,7 @@ from dnsproxy.rules.clients import as_text, file_value, machine_value, narrowest
 from dnsproxy.rules.endpoints import CLIENT_LABEL, Choice, Surroundings
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Container, Hashable, Iterable, Sequence
+    from collections.abc import Container, Hashable, Iterable, Sequence
 
     from dnsproxy.rules.clients import Client
     from dnsproxy.rules.endpoints import Endpoint
@@ -71,10 +71,13 @@ def can_single_out(machine: Client, origin: Endpoint) -> bool:
 
 
 def single_out(
-    endpoints: Sequence[Endpoint], machines: Collection[Client]
+    endpoints: Sequence[Endpoint], granted: frozenset[Client], named: frozenset[Client]
 ) -> tuple[dict[Endpoint, Endpoint], list[Endpoint]]:
-    """Return a replacement for each endpoint that changes, and the endpoints of some machines."""
-    if not machines:
+    """Return a replacement for each endpoint that changes, and the endpoints of some machines.
+
+    Grants are for the `granted` ones, and policies select the `named` ones.
+    """
+    if not (machines := granted | named):
         return {}, []
     owners = {client: each for each in reversed(endpoints) for client in (*each.prefixes, *each.macs)}
     lengths = prefix_lengths(owners)
@@ -91,7 +94,8 @@ def single_out(
         if origin.is_host or origin.is_local or origin.managed:
             continue
         if is_one_machine(origin):
-            replacements[origin] = _shared((origin, "whole", *own), _selected_as(origin, own))
+            if selected := [machine for machine in own if machine in named]:
+                replacements[origin] = _shared((origin, "whole", *selected), _selected_as(origin, selected))
         elif not macs_of_document(origin):
             made += [endpoint_for(machine, origin, taken) for machine in own]
             if listed := tuple(machine for machine in own if machine in origin.claims):

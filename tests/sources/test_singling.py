@@ -152,3 +152,35 @@ def test_a_grant_for_a_file_takes_its_sets_and_ends_with_its_clients(router):
     ]
     router.edit(gpu | {"runners.yaml": short("10.1.0.6", allow=["a.test"])})
     assert list(router.rules.grants) == []
+
+
+def in_endpoint(*addresses):
+    return {"lan.yaml": document("Endpoint", "lan", addresses=list(addresses)) + native("lan", "a.test")}
+
+
+def in_file(*clients):
+    return {"lan.yaml": short(*clients, allow=["a.test"])}
+
+
+@pytest.mark.parametrize("name", ["other.test", ""], ids=["grant", "audit"])
+@pytest.mark.parametrize(
+    ("form", "listed", "added"),
+    [
+        (in_file, ["10.1.0.5"], ["10.1.0.20"]),
+        (in_file, ["10.1.0.5"], NETWORK),
+        (in_file, ADDRESSES["tv"], ADDRESSES["pc"]),
+        (in_file, [TV], [PC]),
+        (in_endpoint, ["10.1.0.5"], ["10.1.0.20"]),
+    ],
+)
+def test_what_an_address_was_given_stays_with_it_when_its_endpoint_grows(router, form, listed, added, name):
+    router.edit(form(*listed))
+    alone = router.endpoint_at("10.1.0.5")
+    router.grant("10.1.0.5", name)
+    assert router.endpoint_at("10.1.0.5") is alone
+    router.restart()
+    router.edit(form(*listed, *added))
+    assert [router.resolves_at(address, "other.test") for address in ("10.1.0.5", "10.1.0.20")] == [
+        True,
+        False,
+    ]

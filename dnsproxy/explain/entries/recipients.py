@@ -38,13 +38,12 @@ class Recipient(NamedTuple):
     endpoint: Endpoint
     machine: Client | None = None
     file: Statement | None = None
+    by_address: Reach = Reach()  # The user has meant one machine, whoever else joins its endpoint later.
 
     def for_grant(self) -> tuple[str, Reach]:
         """Return the key and the reach of a grant for this recipient."""
-        if self.machine is not None:
-            return self.as_endpoint().key, Reach(machine=as_text(self.machine))
         if self.file is None:
-            return self.endpoint.key, Reach()
+            return self.as_endpoint().key, self.by_address
         is_own = self.endpoint.short_file == self.file.name
         return (self.endpoint if is_own else self.as_endpoint()).key, Reach.of_file(self.file)
 
@@ -68,11 +67,27 @@ def by_address(
 
     `neighbours` has the MAC address of each packed address. The `shared` ones stand for several machines.
     """
+    found = _find_machine(table, client, neighbours, shared)
+    if found is None or (machine := found.machine or _only_machine(found.endpoint)) is None:
+        return found
+    return found._replace(by_address=Reach(machine=as_text(machine)))
+
+
+def _only_machine(endpoint: Endpoint) -> Client | None:
+    """Return the client by which an endpoint's one machine is known, unless it runs on this host."""
+    if endpoint.is_host or endpoint.is_local or endpoint.managed:
+        return None
+    return min(endpoint.written_clients, key=lambda each: 0 if isinstance(each, bytes) else each.version)
+
+
+def _find_machine(
+    table: EndpointTable, client: Client, neighbours: Mapping[bytes, bytes], shared: Container[bytes]
+) -> Recipient | None:
     if isinstance(client, bytes):
         typed, mac, owner = b"", client, table.claims.get(client)
         if owner is None or mac not in owner.written_macs:
             address = _address_of(table, mac, neighbours)
-            return by_address(table, ip_network(address), neighbours, shared) if address else None
+            return _find_machine(table, ip_network(address), neighbours, shared) if address else None
     else:
         typed = client.network_address.packed
         mac, owner = neighbours.get(typed, b""), table.find(typed)
