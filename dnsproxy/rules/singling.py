@@ -25,7 +25,7 @@ from dnsproxy.rules.clients import as_text, file_value, machine_value, narrowest
 from dnsproxy.rules.endpoints import CLIENT_LABEL, Choice, Surroundings
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Hashable, Iterable, Sequence
+    from collections.abc import Container, Hashable, Iterable, Mapping, Sequence
 
     from dnsproxy.rules.clients import Client
     from dnsproxy.rules.endpoints import Endpoint
@@ -56,6 +56,12 @@ def is_one_machine(endpoint: Endpoint) -> bool:
 def macs_of_document(endpoint: Endpoint) -> tuple[bytes, ...]:
     """Return the `macs` of its Endpoint document. The addresses beside them belong to all of these."""
     return () if endpoint.short_file else (endpoint.document or endpoint).written_macs
+
+
+def mac_of(machine: Client, neighbours: Mapping[bytes, bytes]) -> bytes:
+    """Return the MAC address that a machine has now, or b"" if the neighbour table has none."""
+    mac = machine if isinstance(machine, bytes) else neighbours.get(machine.network_address.packed, b"")
+    return mac if len(mac) == 6 else b""
 
 
 def can_single_out(machine: Client, origin: Endpoint) -> bool:

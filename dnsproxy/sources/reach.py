@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.rules.clients import as_text, from_text
 from dnsproxy.rules.default_sets import default_sets
-from dnsproxy.rules.singling import is_one_machine
+from dnsproxy.rules.singling import is_one_machine, mac_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
@@ -35,6 +35,7 @@ class Reach(NamedTuple):
     listed: tuple[str, ...] = ()  # the clients of that file at the time; the grant ends with the last of them
     left_out: tuple[str, ...] = ()  # the machines that were singled out before a grant that frees
     fills_sets: bool = False  # It is an audit under the user's own rules, which admit only by their sets.
+    mac: str = ""  # It has led to the address in `machine`. The grant ends when that address has another one.
 
     @classmethod
     def of_file(cls, file: Statement) -> Reach:
@@ -64,10 +65,19 @@ def reached_by_file(policy: Policy, endpoints: Iterable[Endpoint], file: Stateme
 
 
 class Receivers:
-    """Finds the endpoints for each `Reach` in some rules. `stated` are the policies as they are written."""
+    """Finds the endpoints for each `Reach` in some rules. `stated` are the policies as they are written.
 
-    def __init__(self, endpoints: EndpointTable, policy: Policy, stated: Iterable[Statement]) -> None:
-        self._endpoints, self._policy = endpoints, policy
+    `neighbours` has the MAC address of each packed address. Its owner changes it.
+    """
+
+    def __init__(
+        self,
+        endpoints: EndpointTable,
+        policy: Policy,
+        stated: Iterable[Statement],
+        neighbours: Mapping[bytes, bytes],
+    ) -> None:
+        self._endpoints, self._policy, self._neighbours = endpoints, policy, neighbours
         self._files = short_files(stated)
         self._by_origin: dict[str, list[Endpoint]] = {}
         for endpoint in endpoints.endpoints:
@@ -93,9 +103,17 @@ class Receivers:
     def present_key(self, key: str, reach: Reach) -> str | None:
         """Return the key that a grant for a machine or a file has now, or None if its clients are gone."""
         if reach.machine:
-            owner = self._endpoints.claims.get(from_text(reach.machine))
-            # A container may have got the address, or the machine may have no endpoint any more.
-            is_alone = owner is not None and is_one_machine(owner) and not (owner.managed or owner.is_host)
-            return owner.key if owner and is_alone else None
+            return self.key_of_machine(reach)
         file = self._files.get(reach.file)
         return key if file and not set(reach.listed).isdisjoint(Reach.of_file(file).listed) else None
+
+    def key_of_machine(self, reach: Reach) -> str | None:
+        """Return the key of the endpoint that has the machine of a grant and no other, if there is one."""
+        machine = from_text(reach.machine)
+        if reach.mac and mac_of(machine, self._neighbours).hex(":") not in ("", reach.mac):
+            return None
+        owner = self._endpoints.claims.get(machine)
+        # A container may have got the address, or the machine may have no endpoint any more.
+        if owner is None or owner.managed or owner.is_host:
+            return None
+        return owner.key if is_one_machine(owner) else None

@@ -184,3 +184,16 @@ def test_what_an_address_was_given_stays_with_it_when_its_endpoint_grows(router,
         True,
         False,
     ]
+
+
+@pytest.mark.parametrize("name", ["other.test", ""], ids=["grant", "audit"])
+@pytest.mark.parametrize("typed", [TV, "fd00:1::5"])
+@pytest.mark.parametrize("listed", [NETWORK, ADDRESSES["tv"]])
+def test_a_grant_ends_when_the_address_that_was_found_for_it_has_another_machine(router, listed, typed, name):
+    router.edit(in_file(*listed))
+    router.grant(typed, name)
+    router.see(TV, 1)  # The kernel forgets an idle machine.
+    router.restart()
+    assert router.resolves_at("10.1.0.5", "other.test")
+    router.see(PC, 1, "10.1.0.5")
+    assert (router.resolves_at("10.1.0.5", "other.test"), list(router.rules.grants)) == (False, [])

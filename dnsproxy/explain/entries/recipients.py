@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.rules.clients import as_text, file_value
 from dnsproxy.rules.endpoints import CLIENT_LABEL, Endpoint, Surroundings
-from dnsproxy.rules.singling import can_single_out, endpoint_for, is_one_machine, macs_of_document
+from dnsproxy.rules.singling import can_single_out, endpoint_for, is_one_machine, mac_of, macs_of_document
 from dnsproxy.sources.reach import Reach, short_files
 from dnsproxy.wire import addresses
 
@@ -70,7 +70,10 @@ def by_address(
     found = _find_machine(table, client, neighbours, shared)
     if found is None or (machine := found.machine or _only_machine(found.endpoint)) is None:
         return found
-    return found._replace(by_address=Reach(machine=as_text(machine)))
+    # Only a MAC address ties what the user has typed to an address that we have found for it.
+    is_inferred = machine != client and not isinstance(machine, bytes)
+    mac = mac_of(machine, neighbours) if is_inferred else b""
+    return found._replace(by_address=Reach(machine=as_text(machine), mac=mac.hex(":")))
 
 
 def _only_machine(endpoint: Endpoint) -> Client | None:

@@ -45,6 +45,9 @@ class Gift:
     machine: Machine | None = None
     address: str = ""
 
+    def may_end_by(self, machine):
+        return not self.is_saved and machine is not self.machine and machine.address() == self.address
+
 
 # -- the model
 
@@ -228,6 +231,8 @@ class Walk:
             return
         before = self._further_names(router, self.saved + self.granted, apart_from=machine)
         machine.link, machine.number, machine.is_on = link, number, True
+        # A grant may end when another machine takes its address, and does not return with its own.
+        self.gifts = [each for each in self.gifts if not each.may_end_by(machine)]
         router.place(machine)
         router.await_result(self.check)
         assert self._further_names(router, self.saved + self.granted, apart_from=machine) == before
