@@ -53,6 +53,13 @@ def is_one_machine(endpoint: Endpoint) -> bool:
     return len(clients) == 1 or sorted(versions) == [4, 6]
 
 
+def has_proved_to_be_two(endpoint: Endpoint, neighbours: Mapping[bytes, bytes]) -> bool:
+    """Tell whether the two addresses that count as one machine have different MAC addresses."""
+    if endpoint.is_host or endpoint.is_local or endpoint.managed or endpoint.written_macs:
+        return False
+    return len({mac_of(client, neighbours) for client in endpoint.written_clients} - {b""}) > 1
+
+
 def macs_of_document(endpoint: Endpoint) -> tuple[bytes, ...]:
     """Return the `macs` of its Endpoint document. The addresses beside them belong to all of these."""
     return () if endpoint.short_file else (endpoint.document or endpoint).written_macs

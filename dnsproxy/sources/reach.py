@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.rules.clients import as_text, from_text
 from dnsproxy.rules.default_sets import default_sets
-from dnsproxy.rules.singling import is_one_machine, mac_of
+from dnsproxy.rules.singling import has_proved_to_be_two, is_one_machine, mac_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -116,4 +116,6 @@ class Receivers:
         # A container may have got the address, or the machine may have no endpoint any more.
         if owner is None or owner.managed or owner.is_host:
             return None
-        return owner.key if is_one_machine(owner) else None
+        return (
+            owner.key if is_one_machine(owner) and not has_proved_to_be_two(owner, self._neighbours) else None
+        )

@@ -197,3 +197,23 @@ def test_a_grant_ends_when_the_address_that_was_found_for_it_has_another_machine
     assert router.resolves_at("10.1.0.5", "other.test")
     router.see(PC, 1, "10.1.0.5")
     assert (router.resolves_at("10.1.0.5", "other.test"), list(router.rules.grants)) == (False, [])
+
+
+@pytest.mark.parametrize("form", [in_file, in_endpoint])
+@pytest.mark.parametrize("typed", ["10.1.0.5", "fd00:1::20", TV])
+def test_two_addresses_at_different_mac_addresses_are_not_taken_for_one_machine(router, form, typed):
+    router.edit(form("10.1.0.5", "fd00:1::20"))
+    assert not router.audit(typed)
+    assert not any(router.resolves_at(address, "other.test") for address in ("10.1.0.5", "fd00:1::20"))
+
+
+@pytest.mark.parametrize("is_known", [True, False], ids=["by an edit", "by a sighting"])
+def test_an_audit_ends_when_the_other_address_proves_to_be_another_machine(router, is_known):
+    router.see(PC, 1, *ADDRESSES["pc"] if is_known else ())
+    router.edit(in_file("10.1.0.5") if is_known else in_file("10.1.0.5", "fd00:1::20"))
+    assert router.audit("10.1.0.5")
+    if is_known:
+        router.edit(in_file("10.1.0.5", "fd00:1::20"))
+    else:
+        router.see(PC, 1, *ADDRESSES["pc"])
+    assert not router.resolves_at("fd00:1::20", "other.test")

@@ -17,7 +17,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.rules.clients import as_text, file_value
 from dnsproxy.rules.endpoints import CLIENT_LABEL, Endpoint, Surroundings
-from dnsproxy.rules.singling import can_single_out, endpoint_for, is_one_machine, mac_of, macs_of_document
+from dnsproxy.rules.singling import (
+    can_single_out,
+    endpoint_for,
+    has_proved_to_be_two,
+    is_one_machine,
+    mac_of,
+    macs_of_document,
+)
 from dnsproxy.sources.reach import Reach, short_files
 from dnsproxy.wire import addresses
 
@@ -97,6 +104,10 @@ def _find_machine(
     if owner is None:
         return None
     if is_one_machine(owner):
+        if has_proved_to_be_two(owner, neighbours):
+            raise cannot_part(
+                client, owner, "its two addresses count as one machine, but have different MAC addresses"
+            )
         return Recipient(owner)
     if macs_of_document(owner):
         raise cannot_part(client, owner, "its Endpoint has `macs`, which count as one machine")
