@@ -2,7 +2,7 @@
 
 import json
 import time
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from helpers.policies.paper_router import REPEATER, paper_router
@@ -217,3 +217,18 @@ def test_an_audit_ends_when_the_other_address_proves_to_be_another_machine(route
     else:
         router.see(PC, 1, *ADDRESSES["pc"])
     assert not router.resolves_at("fd00:1::20", "other.test")
+
+
+@pytest.mark.parametrize("name", ["*", ""], ids=["every name", "audit"])
+@pytest.mark.parametrize(("memo", "freed"), [("grant-reach", []), ("audited-machines", ["pc"])])
+def test_a_damaged_memo_frees_no_machine_that_was_left_out(router, memo, freed, name):
+    router.edit(LAN)
+    router.save("10.1.0.5", "tv.test")
+    give_to_endpoint(router, "both.test")
+    give_to_endpoint(router, name)
+    router.memo[memo] = b"damaged"
+    with patch.object(router.rules.grants, "store", AsyncMock()):
+        router.restart()
+    assert (who_gets(router, "other.test"), who_gets(router, "both.test")) == (freed, ["tv", "pc"])
+    router.restart()
+    assert who_gets(router, "other.test") == freed
