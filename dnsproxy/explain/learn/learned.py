@@ -367,9 +367,8 @@ class _Steps:
         if is_one_machine(self.endpoint) and not self.endpoint.selector_values:
             return []
         others = (each for each in self.running() if each.key != self.endpoint.key)
-        if (
-            not self.endpoint.selector_values
-        ):  # It has no other clients than the machines that are singled out.
+        if not self.endpoint.selector_values:
+            # It has no other clients than the machines that are singled out.
             others = (each for each in others if each.origin == self.endpoint.key)
         free = (each for each in others if not self.policy.selection(each).is_enforced)
         return sorted(each.key for each in free if policy.selection(each).is_enforced)
