@@ -76,3 +76,16 @@ def test_monitor_shows_one_machine_or_names_each(router, typed, senders):
                 assert f"default/lan [{machine.address()}] {machine.name}.test" in monitor.stdout.readline()
         finally:
             monitor.terminate()
+
+
+def test_monitor_follows_a_machine_to_which_a_grant_gives_an_endpoint(router):
+    command = sys.executable, "-m", "dnsproxy", "monitor", "-e", TV.address(), "--config", str(router.config)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as monitor:
+        try:
+            wait_for(lambda: router.admin("GET", "/v1/status")["events"]["subscribers"], "the monitor")
+            assert router.grant(TV.address(), C)
+            for machine in PC, TV:
+                assert not router.answers(machine, 4, f"{machine.name}.test")
+            assert "tv.test" in next(line for line in monitor.stdout if "denied" in line)
+        finally:
+            monitor.terminate()
