@@ -107,6 +107,8 @@ class MachineRows:
                 on_disk.last, on_disk.mac = record.last, record.mac
                 self._obsolete.remove(key)
         self._wire_names = {}
+        # The daemon may have been stopped for long. Whether an endpoint still has a name is settled later.
+        self._records.shortened.update(each for each in self._records if each.expire(now, lambda _: True))
 
     def _read_row(
         self,

@@ -222,7 +222,7 @@ class MachineRecords:
         """Return a new record, as that of the latest holder of an address."""
         # The first holder stays, so a sender with changing MAC addresses replaces only its own records.
         if len(self._by_address.get(address, ())) >= HOLDERS:
-            self._drop(min(self._by_address[address][1:], key=attrgetter("last")))
+            self._drop(min(self._by_address[address][1:], key=attrgetter("is_listed", "last")))
         record = MachineRecord(address, mac, self._give_room)
         self._by_address.setdefault(address, []).append(record)
         if mac:

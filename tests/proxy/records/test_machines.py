@@ -122,6 +122,26 @@ def test_changing_mac_addresses_do_not_push_out_the_first_holder(world):
     assert (len(list(records)), refused(world, RED)) == (machines.HOLDERS, {DENIED: 1})
 
 
+def test_changing_mac_addresses_do_not_push_out_a_machine_that_is_listed_by_its_own():
+    world = World(1, document("Endpoint", "tv", macs=[BLUE.hex(":")]) + NETWORK)
+    records = world.exchange.seen.machines
+    for number, mac in enumerate([RED, BLUE, *(each.to_bytes(6) for each in range(10))]):
+        records.macs = {FIRST: mac}
+        endpoint = world.endpoints.named("tv" if mac == BLUE else "ci")
+        records.meet(FIRST, endpoint).note_lookup(numbered(number), float(number))
+    assert [list(each.asked) for each in records.of_machine(BLUE)] == [[numbered(1)]]
+
+
+def test_a_refusal_that_has_ended_while_no_daemon_ran_is_not_read_and_leaves_the_disk(world):
+    disk, restarted = {}, Seen()
+    world.ask(DENIED, source=FIRST, now=100.0)
+    list(world.exchange.seen.take(disk, 100.0, 0.0, whole=True))
+    restarted.restore({key: row for key, row in disk.items() if row}, 0.0, 101.0 + KEPT)
+    assert not any(each.refusals for each in restarted.machines)
+    list(restarted.take(disk, 101.0 + KEPT, 0.0, whole=False))
+    assert not any(b"denied" in row for row in disk.values() if row)
+
+
 def test_a_record_lasts_as_long_as_its_names_and_refusals(world):
     world.ask(NAME, source=FIRST)
     world.answer_last(WWW)
