@@ -10,6 +10,7 @@ from helpers.router.home import document, native
 from dnsproxy.daemon.moves import STEP, keeping_addresses
 from dnsproxy.daemon.record_owners import settle_records
 from dnsproxy.proxy.records.audit import record_keys
+from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.loading import load
 from dnsproxy.wire import addresses, names
@@ -295,6 +296,27 @@ def test_a_record_stays_with_its_clients_after_an_edit_while_no_daemon_ran(files
     world.exchange.seen.restore({key: row for key, row in rows.items() if row}, 0.0, world.now)
     settle_records(world.exchange.seen, world.endpoints)
     assert endpoints_with_records(world) == owners
+
+
+def test_the_host_inherits_only_the_names_of_a_unit_that_returns_to_it():
+    world, disk = Idle(), {}
+    world.zone = dict.fromkeys(("old.test", "again.test", "new.test"), f"A {FIRST}")
+    host = {"host.yaml": "clients: [host]\nallow: ['*.test']\n"}
+    web = document("Endpoint", "web", units=["nginx.service"]) + native("web", "*.test")
+    edit(world, host | {"web.yaml": web})
+    for name in "old.test", "again.test":
+        world.look_up(name, source=world.endpoints.named("web").single_addresses[0])
+    edit(world, host)
+    list(world.plan.moves.copy())
+
+    def inherited_after_lookup_and_restart(asked):
+        world.look_up(asked, source=addresses.from_text("127.0.0.1"))
+        list(world.exchange.seen.take(disk, world.now, 0.0, whole=False))
+        seen = Seen()
+        seen.restore({key: row for key, row in disk.items() if row}, 0.0, world.now)
+        return [name for name in world.zone if seen.is_inherited("default/host", (), names.from_text(name))]
+
+    assert inherited_after_lookup_and_restart("new.test") == ["old.test", "again.test"]
 
 
 def test_an_endpoint_that_was_removed_while_no_daemon_ran_is_no_heir():

@@ -196,7 +196,7 @@ class MachineRecords:
 
     def meet(self, address: bytes, endpoint: Endpoint) -> MachineRecord | None:
         """Return the record for a sender, which may be a new one. None if it needs none, or gets no room."""
-        if endpoint.is_host or endpoint.is_local or endpoint.managed or endpoint.is_command:
+        if not has_records(endpoint):
             return None
         record, mac = self.at(address), self._mac_of(address)
         is_listed = self._is_listed(address, mac, endpoint, record)
@@ -301,6 +301,11 @@ class MachineRecords:
             if not (record.asked or record.refusals):
                 self._drop(record)
             yield
+
+
+def has_records(endpoint: Endpoint) -> bool:
+    """Tell whether the clients of an endpoint are machines that get records."""
+    return not (endpoint.is_host or endpoint.is_local or endpoint.managed or endpoint.is_command)
 
 
 def any_has_asked(records: Iterable[MachineRecord], name: bytes) -> bool:
