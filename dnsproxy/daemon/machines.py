@@ -45,6 +45,8 @@ async def follow_machines(rules: Rulebook, state_directory: Path | None) -> None
             wait = machines.seconds_until_search()
             if wait is None and machines.are_watched:
                 wait = _RECHECK
+            if wait is not None and (check := machines.locator.seconds_until_check()):
+                wait = min(wait, check)
             try:
                 async with asyncio.timeout(wait):
                     await machines.news.wait()

@@ -6,16 +6,20 @@ prefixes of an IP version until it gets others.
 
 For example, a tablet was last seen on the link `guests`, and sleeps for a night. It keeps the files of that
 link although the table has forgotten it. It gets those of `lan` when it shows up there.
+
+If it returns before its entries on `guests` have failed, the table reports no new machine. Only the silence
+of its entries on `lan` tells of that. So a machine with entries on several links is asked again and again.
 """
 
 from __future__ import annotations
 
 import socket
+import time
 from collections import Counter, defaultdict
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.linux import interfaces, rtnetlink
 from dnsproxy.rules.whereabouts import NOWHERE, Link, Sighting, Whereabouts
@@ -25,6 +29,9 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules.surroundings import ClientDirectory
     from dnsproxy.wire.addresses import Network
+
+_FIRST_PAUSE: Final = 1.0  # seconds between two questions to a machine that has entries on several links
+_PAUSE_SHARE: Final = 0.25  # Later, the pause is this part of the time for which it has had them.
 
 
 class NeighbourEntry(NamedTuple):
@@ -83,6 +90,7 @@ class Locator:
         self._sightings = dict(remembered.sightings)
         self._kept_apart = remembered.kept_apart
         self._changed_addresses: set[bytes] = set()  # since the sightings were brought up to date
+        self._on_several_links: dict[bytes, float] = {}  # since when, in monotonic seconds, by MAC address
 
         self.directory: ClientDirectory | None = None  # of the rules in force
         self.in_force = NOWHERE  # the whereabouts that those rules have, as far as they matter there
@@ -153,12 +161,13 @@ class Locator:
         return self._latest
 
     def _concerned(self, addresses: Collection[bytes]) -> set[bytes]:
-        """Return the MAC addresses that have some addresses, or had them."""
+        """Return the MAC addresses that have some addresses, or may have had them."""
         networks = set(map(ip_network, addresses))
         former = {
             mac for mac, sighting in self._sightings.items() if not networks.isdisjoint(sighting.addresses)
         }
-        return former.union(filter(None, map(self._neighbours.get, addresses)))
+        # A sighting has no link-local address, but the end of such an entry can decide between two links.
+        return former.union(self._on_several_links, filter(None, map(self._neighbours.get, addresses)))
 
     def _sighted(self, macs: Collection[bytes]) -> dict[bytes, Sighting]:
         """Return where some MAC addresses are now, unless they were never seen."""
@@ -197,15 +206,23 @@ class Locator:
         for entry in self._entries_of(self.directory.macs) if self.directory and self.directory.macs else ():
             by_mac[entry.mac].append(entry)
         doubtful = []
+        former, self._on_several_links = self._on_several_links, {}
         for mac, entries in by_mac.items():
             sighting = self.in_force.by_mac.get(mac)
             if len({entry.interface for entry in entries}) > 1:
+                self._on_several_links[mac] = former.get(mac, time.monotonic())
                 doubtful += [entry.address for entry in entries]
             elif sighting is not None and sighting.addresses:
                 by_size = Counter(len(entry.address) for entry in entries)
                 several = (entry.address for entry in entries if by_size[len(entry.address)] > 1)
                 doubtful += [each for each in several if _lies_in(each, sighting.addresses)]
         return doubtful
+
+    def seconds_until_check(self) -> float | None:
+        """Return when the machines on several links have to be asked again, if there are any."""
+        if not self._on_several_links:
+            return None
+        return max(_FIRST_PAUSE, _PAUSE_SHARE * (time.monotonic() - max(self._on_several_links.values())))
 
 
 def _lies_in(address: bytes, networks: Iterable[Network]) -> bool:

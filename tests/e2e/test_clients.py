@@ -105,6 +105,38 @@ def test_the_first_connection_after_a_move_from_a_restricted_link_passes(router,
     assert router.connects(tv, version, B)
 
 
+@pytest.mark.parametrize("version", [4, 6])
+def test_a_machine_that_returns_at_once_gets_the_files_of_its_former_link(router, version):
+    def state_on(link):
+        address = Machine("laptop", link, 5, laptop.mac).address(version)
+        return router.router.run("ip", "neighbour", "show", address).stdout.split()[-1:]
+
+    # However slow this test is, the entry on the first link does not fail before the machine is back.
+    router.router.batch(
+        [f"ntable change name {table}_cache dev x1 ucast_probes 99" for table in ("arp", "ndisc")]
+    )
+    # Nothing else may wake the daemon, such as a bridge that loses its last port, or a router solicitation.
+    for link in 1, 2:
+        router.router.batch([f"link add port{link} up master x{link} type veth peer end{link}"])
+        router.router.batch([f"link set end{link} arp off up"])
+    laptop = Machine("laptop", 1, 5, "02:00:00:00:00:05")
+    router.namespace_of(laptop).batch(["address flush dev router scope link"])
+    router.place(laptop, [version])
+    router.edit(files(laptop=short(laptop.mac, deny=[C]), first=short("10.1.0.0/24", allow=[A])))
+    assert not router.answers(laptop, version, B)
+
+    laptop.link = 2
+    router.place(laptop, [version])
+    assert router.answers(laptop, version, B)
+    wait_for(lambda: state_on(1) + state_on(2) == ["PROBE", "REACHABLE"], "the questions on both links")
+
+    laptop.link = 1
+    router.place(laptop, [version])
+    # This must not take until the daemon looks at everything again, which it does once a minute.
+    wait_for(lambda: not router.answers(laptop, version, B), "the file of the first link", PATIENCE / 2)
+    wait_for(lambda: not router.connects(laptop, version, B), "the chain of the first link")
+
+
 def test_why_explains_the_exception_and_its_advice_works(router, tv):
     texts = files(tv=short(tv.mac, allow=[A]), office=short("10.1.0.0/29", allow=[B]))
     router.edit(texts)

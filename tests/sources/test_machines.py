@@ -8,16 +8,17 @@ from unittest.mock import MagicMock
 
 import pytest
 from helpers.policies.machine_walk import NAMES
-from helpers.policies.paper_router import REPEATER, paper_router
+from helpers.policies.paper_router import REPEATER, packed, paper_router
 from helpers.router.home import document, native
 
 from dnsproxy.daemon import last_machines
 from dnsproxy.explain.entries import homes
+from dnsproxy.linux.neighbours import Arrival
 from dnsproxy.rules.arrangement import with_all_sources
 from dnsproxy.rules.default_sets import default_sets
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.whereabouts import Link
-from dnsproxy.sources import machines, shared_macs
+from dnsproxy.sources import machines, shared_macs, sightings
 from dnsproxy.sources.files import load_documents, mistakes_of_edit
 from dnsproxy.wire import names
 
@@ -141,6 +142,42 @@ def test_a_machine_stays_on_its_link_while_it_sleeps_and_over_a_restart(router):
     router.restart()
     selecting = router.rules.force.policy.selecting(router.rules.force.endpoints.named("tv"))
     assert {each.name for each in selecting} == {"own", "tv"}
+
+
+def show_entry(router, address, link=None):
+    """Add an entry of the television to those that it has, or without a link remove one."""
+    if link is None:
+        del router.table[ip_address(address).packed]
+    else:
+        router.table[ip_address(address).packed] = packed(TV), Arrival(link, 100 + len(router.table))
+    router.followers[0].catch_up()
+    router.settle()
+
+
+@pytest.mark.parametrize("addresses", [("10.2.0.5", "fe80::5"), ("fe80::5", "10.2.0.5")])
+def test_a_machine_is_back_on_its_former_link_when_its_last_entry_elsewhere_fails(router, addresses):
+    edit(router, first=short("10.1.0.0/24", allow=[A]), tv=short(TV, deny=[C]))
+    for address in addresses:
+        show_entry(router, address, 2)
+    assert names_of(router, "10.2.0.5") == [A, B]
+    for address in addresses:
+        show_entry(router, address)
+    assert names_of(router, "10.1.0.5") == [A]
+    assert router.rules.machines.locator.seconds_until_check() is None
+
+
+def test_a_machine_that_answers_on_two_links_stays_on_one_and_is_asked_ever_less_often(router, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: sum(pauses))
+    pauses = []
+    monkeypatch.setattr(sightings, "time", clock)
+    edit(router, second=short("10.2.0.0/24", allow=[A]), tv=short(TV, deny=[C]))
+    show_entry(router, "10.2.0.5", 2)
+    rebuilds = router.rebuilds
+    for _ in range(25):
+        pauses.append(router.rules.machines.locator.seconds_until_check())
+        router.run(router.rules.update_machines())
+    assert (pauses[:4], pauses[-1] > 60) == ([1, 1, 1, 1], True)
+    assert (router.rebuilds, names_of(router, "10.1.0.5", "10.2.0.5")) == (rebuilds, [A])
 
 
 def test_only_the_machine_that_joins_a_restricted_link_changes(router):
