@@ -169,6 +169,21 @@ def test_a_policy_that_limits_the_servers_names_holds_and_is_an_error(network, s
     assert ask(network.guest, "still.good.test", PROXY) == BY_RED
 
 
+def test_status_recovers_when_the_servers_own_server_is_opened_under_a_block_list(network):
+    def status():
+        return str(network.admin("GET", "/v1/status")["findings"])
+
+    start(network, house=block_list(HOUSE), pihole=short(PIHOLE, allow=["*.good.test"]))
+    assert ask(network.guest, "before.good.test", PROXY) == "SERVFAIL"
+    wait_for(lambda: f"the queries of {PIHOLE}:53 come back to the proxy" in status(), "the loop")
+
+    # Because of the block list, the proxy still gets the server's queries, and among them its own probes.
+    write(network, pihole=short(PIHOLE, allow=[f"{RED}:53"]))
+    network.admin("POST", "/v1/reload")
+    wait_for(lambda: "loop" not in status() and "no-upstream" not in status(), "the end of the loop")
+    assert ask(network.guest, "after.good.test", PROXY) == BY_RED
+
+
 def test_a_restricted_router_that_is_the_uplink_is_in_no_loop(network):
     network.router.batch([f"route replace default via {PIHOLE}"])
     configure(network, upstream={"servers": [PIHOLE]})
