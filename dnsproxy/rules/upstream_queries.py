@@ -29,6 +29,7 @@ from dnsproxy.rules.destinations import is_selected
 if TYPE_CHECKING:
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.snapshot import InForce
+    from dnsproxy.rules.statements import Statement
 
 
 class ServerSenders(NamedTuple):
@@ -78,13 +79,18 @@ def may_have_server(force: InForce, endpoint: Endpoint) -> bool:
 
 def binds_macs(force: InForce, endpoint: Endpoint) -> bool:
     """Tell whether the MAC addresses of an endpoint must gain nothing by the address of a server."""
-    macs = set(endpoint.written_macs)
     is_the_server = not endpoint.short_file and not force.dns.upstreams.isdisjoint(endpoint.single_addresses)
-    if not macs or is_the_server:
-        return False
+    return not is_the_server and bool(refusing_to_macs(force, endpoint))
+
+
+def refusing_to_macs(force: InForce, endpoint: Endpoint) -> list[Statement]:
+    """Return the policies that refuse something to the MAC addresses of an endpoint, at any address."""
+    macs = set(endpoint.written_macs)
+    if not macs:
+        return []
     refusing = (statement for statement in force.policy.selection(endpoint).deciding if statement.refuses)
     # A short file that lists only the machine's network is about its address, which it could change anyway.
-    return any(each.clients is None or not macs.isdisjoint(each.clients.machines) for each in refusing)
+    return [each for each in refusing if each.clients is None or not macs.isdisjoint(each.clients.machines)]
 
 
 def _addresses_of_only_machine(endpoint: Endpoint | None) -> tuple[bytes, ...]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dnsproxy.linux import host, routes, rtnetlink
 from dnsproxy.rules import destinations, upstream_queries
@@ -16,12 +16,18 @@ from dnsproxy.rules.snapshot import DnsSettings, InForce, ServerMachine
 from dnsproxy.wire.addresses import from_text, to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Iterable
 
     from dnsproxy.config import Config
     from dnsproxy.errors import Problem
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
+    from dnsproxy.rules.statements import Statement
+
+_OPENING: Final = (
+    "If it only forwards, you can allow it port 53 of ALL the servers that it asks, by their addresses in "
+    "both IP versions. A recursive server needs a policy that does not limit its names"
+)
 
 
 def inside_link(config: Config, address: bytes) -> str:
@@ -85,17 +91,20 @@ def _loops(force: InForce, endpoint: Endpoint, server: bytes) -> bool:
 
 def _message(force: InForce, endpoint: Endpoint, server: str) -> str:
     selection = force.policy.selection(endpoint)
-    causes = (
-        each for each in selection.deciding if each.enforces or (each.refuses and not selection.is_enforced)
-    )
-    files = " and ".join(sorted({statement.place.file for statement in causes}))
     loop = f"a DNS loop: the queries of the upstream server {server} come back to it"
     if not selection.is_enforced:
+        files = _files_of(upstream_queries.refusing_to_macs(force, endpoint))
         return (
-            f"{loop}, because it is restricted by its MAC address in {files}. Leave it out there, "
-            "or give it an Endpoint with both its MAC address and its IP address"
+            f"{loop}, because it is restricted by its MAC address in {files}. "
+            "Give it an Endpoint with both its MAC address and its IP address"
         )
-    opening = 'open the servers that it asks by their addresses, as with `allow: ["192.0.2.53:53"]`'
-    if not files:
-        return f"{loop}, because `policy.enforcement` is `always`. In a policy for it, {opening}"
-    return f"{loop}, because its names are limited in {files}. Leave it out there, or {opening}"
+    if files := _files_of(each for each in selection.deciding if each.enforces):
+        return (
+            f"{loop}, because its names are limited in {files}. Leave it out there; in place of its network, "
+            f"list ranges around it. {_OPENING}"
+        )
+    return f"{loop}, because `policy.enforcement` is `always`. {_OPENING}"
+
+
+def _files_of(statements: Iterable[Statement]) -> str:
+    return " and ".join(sorted({statement.place.file for statement in statements}))

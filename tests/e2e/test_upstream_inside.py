@@ -153,6 +153,8 @@ def test_a_policy_that_limits_the_servers_names_holds_and_is_an_error(network, s
     code, said = run(network, "check")
     assert code == 3
     assert f"{loop}, because its names are limited in {network.policies}/house.yaml" in said
+    for advice in "ranges around it", "ALL the servers", "in both IP versions", "A recursive server needs":
+        assert advice in said
     code, said = run(network, "status")
     assert (code, loop in said) == (1, True)
 
@@ -182,6 +184,22 @@ def test_status_recovers_when_the_servers_own_server_is_opened_under_a_block_lis
     network.admin("POST", "/v1/reload")
     wait_for(lambda: "loop" not in status() and "no-upstream" not in status(), "the end of the loop")
     assert ask(network.guest, "after.good.test", PROXY) == BY_RED
+
+
+def test_all_commands_name_only_the_block_list_with_the_servers_mac_address_and_the_advice_works(network):
+    mac = mac_of(network.pihole)
+    start(network, house=block_list(HOUSE))
+    await_machine(network)
+    write(network, own=short(mac, deny=["other.test"]))
+    for command in "check", "reload", "status":
+        code, said = run(network, command)
+        assert code != 0
+        assert f"by its MAC address in {network.policies}/own.yaml. Give it an Endpoint with both" in said
+
+    write(network, pihole=document("Endpoint", "pihole", macs=[mac], addresses=[PIHOLE]))
+    assert run(network, "reload")[0] == run(network, "check")[0] == 0
+    await_machine(network)
+    assert_only_the_server_passes(network)
 
 
 def test_a_restricted_router_that_is_the_uplink_is_in_no_loop(network):
