@@ -317,6 +317,7 @@ def test_the_host_inherits_only_the_names_of_a_unit_that_returns_to_it():
         return [name for name in world.zone if seen.is_inherited("default/host", (), names.from_text(name))]
 
     assert inherited_after_lookup_and_restart("new.test") == ["old.test", "again.test"]
+    assert inherited_after_lookup_and_restart("again.test") == ["old.test"]
 
 
 def test_an_endpoint_that_was_removed_while_no_daemon_ran_is_no_heir():

@@ -5,7 +5,7 @@ the clients of each endpoint of the files are stored beside its record, which fo
 
 An *heir* has got the addresses of an endpoint that had other machines too, as when a television leaves its
 network. Of its names, only those are its own that its machines have asked for (`machines.py`).
-The host and its units have no such records, so their inherited names are listed.
+The host and its units have no such records, so their inherited names are listed until they ask for them.
 """
 
 from __future__ import annotations
@@ -45,6 +45,13 @@ class Owners:
             self.heirs[heir.key] = listed = self.heirs.get(heir.key) or set()
             listed.update(names)
             self._changed_lists.add(heir.key)
+
+    def note_lookup(self, endpoint: str, name: bytes) -> None:
+        """Take a wire name off the list of an heir, since a client of its own has asked for it."""
+        listed = self.heirs.get(endpoint)
+        if listed and name in listed:
+            listed.remove(name)
+            self._changed_lists.add(endpoint)
 
     def is_in_doubt(self, endpoint: str, name: bytes) -> bool:
         """Tell whether an endpoint may have a wire name although none of its machines has asked for it."""
