@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 from dnsproxy.cache.answers import (
     ANSWER,
+    PACKET_RENEW_AT,
     RETRY,
     SILENCE,
     STEP,
@@ -650,7 +651,8 @@ def test_a_renewed_reply_has_the_ttl_that_is_left_when_it_is_renewed_again(use_e
     reply = dns.message.make_response(query)
     reply.answer = [dns.rrset.from_text(*WWW[0])]
     packet = packet_of([reply.to_wire()], 0.0, 10.0 + left, ())
-    wire, *_, renew_at, _, _ = renewed(packet, query.to_wire(), 10.0)
+    newer = renewed(packet, query.to_wire(), 10.0)
+    wire, renew_at = newer[0], newer[PACKET_RENEW_AT]
     assert (dns.message.from_wire(b"ID" + wire).answer[0].ttl, renew_at) == (left - life, 10.0 + life)
     with_events = packet_of([reply.to_wire()], 0.0, 10.0 + left, ("an event with the old TTL",))
     assert renewed(with_events, query.to_wire(), 10.0) is None
