@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections import defaultdict
 from functools import partial
 from heapq import nlargest
+from itertools import count
 from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
@@ -30,7 +31,7 @@ from dnsproxy.proxy.records.retention import AUDIT_KEPT, KEPT
 from dnsproxy.proxy.records.seen_entries import SeenName
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
     from dnsproxy.proxy.records.seen_entries import SeenConnection, Subject
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
@@ -44,18 +45,32 @@ HOLDERS: Final = 4  # records of one IP address
 ADDRESSES: Final = 16  # records that count as listed because of one MAC address
 
 _NAMES_PER_REFUSAL: Final = 4  # A refusal takes more memory, so a record has fewer of them.
+_SILENCE: Final = 300.0  # seconds without IPv4 after which we take a machine to be away
 _MAC_SIZE: Final = 6
 _IPV4_SIZE: Final = 4
+
+_serials = count()
 
 
 class MachineRecord:
     """What one machine has done at one address. Times are monotonic seconds."""
 
-    __slots__ = ("_ask_for_room", "address", "asked", "is_listed", "last", "mac", "refusals", "room")
+    __slots__ = (
+        "_ask_for_room",
+        "address",
+        "asked",
+        "is_listed",
+        "last",
+        "mac",
+        "refusals",
+        "room",
+        "serial",
+    )
 
     def __init__(self, address: bytes, mac: bytes, ask_for_room: Callable[[MachineRecord], bool]) -> None:
         self.address = address
         self.mac = mac  # empty if it is not known, as behind another router
+        self.serial = next(_serials)  # An older record has a lower one.
         self.is_listed = False
         self.last = -inf  # of its last query or refused connection
         self.asked: dict[bytes, float] = {}  # the last time of each wire name that was allowed or audited
@@ -93,6 +108,11 @@ class MachineRecord:
     def has(self, subject: Subject) -> bool:
         """Tell whether the machine has asked for a name, or has tried a connection against its policy."""
         return subject in self.asked or subject in self.refusals
+
+    def may_share_machine(self, other: MachineRecord) -> bool:
+        """Tell whether nothing proves that another record is of another machine."""
+        are_both_ipv4 = len(self.address) == len(other.address) == _IPV4_SIZE
+        return self.mac == other.mac and (self is other or not are_both_ipv4)
 
     def latest_names(self, most: int) -> list[bytes]:
         """Return the names of its last queries, whether they were answered or refused, the last one first."""
@@ -163,12 +183,32 @@ class MachineRecords:
             return list(self._by_mac.get(address, ()))
         record = self.at(address)
         mac = record.mac if record else self._mac_of(address)
+        alone = [record] if record else []
+        if not mac or self.is_shared_mac(mac):
+            return alone
         with_mac = self._by_mac.get(mac, [])
-        # Several IPv4 addresses at one MAC address may be the machines behind a repeater.
-        ipv4 = {each for each in (address, *(other.address for other in with_mac)) if len(each) == _IPV4_SIZE}
-        if not mac or len(ipv4) > 1 or self.is_shared_mac(mac):
-            return [record] if record else []
-        return list(with_mac)
+        last_uses = {each.address: each.last for each in with_mac if len(each.address) == _IPV4_SIZE}
+        if len(address) == _IPV4_SIZE:
+            last_uses.setdefault(address, inf)  # It has only just arrived.
+        if len(last_uses) <= 1:
+            return list(with_mac)
+        # Several IPv4 addresses at one MAC address are the machines behind a repeater, or one machine that
+        # has got a new address. Either way, what is used long after all but one fell silent is one machine.
+        others_left_at = sorted(last_uses.values())[-2] + _SILENCE
+        present = [each for each in with_mac if each.last > others_left_at]
+        return present if record in present else alone
+
+    def names_of_connection(self, machine: MachineRecord, names: Collection[bytes]) -> list[bytes]:
+        """Return those wire names of an address for which a machine may have connected to it."""
+        records = self.of_machine(machine.address)
+        if asked := [name for name in names if any_has_asked(records, name)]:
+            return asked
+        # It may use an answer of which nobody knows who has asked for it. And behind a tunnel, its lookups
+        # in the other IP version have a record of their own.
+        askers = {name: [each for each in self if name in each.asked] for name in names}
+        return [
+            name for name in names if not askers[name] or any(map(machine.may_share_machine, askers[name]))
+        ]
 
     def by_endpoint(self, table: EndpointTable) -> dict[str, list[MachineRecord]]:
         """Return the records of the machines that each endpoint has now, by its key."""
@@ -222,7 +262,8 @@ class MachineRecords:
         """Return a new record, as that of the latest holder of an address."""
         # The first holder stays, so a sender with changing MAC addresses replaces only its own records.
         if len(self._by_address.get(address, ())) >= HOLDERS:
-            self._drop(min(self._by_address[address][1:], key=attrgetter("is_listed", "last")))
+            later_holders = sorted(self._by_address[address], key=attrgetter("serial"))[1:]
+            self._drop(min(later_holders, key=attrgetter("is_listed", "last")))
         record = MachineRecord(address, mac, self._give_room)
         self._by_address.setdefault(address, []).append(record)
         if mac:

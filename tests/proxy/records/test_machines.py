@@ -200,3 +200,54 @@ def test_one_lookup_does_not_rewrite_a_record_and_silence_writes_nothing(world):
         list(seen.take(rows, 0.0, 0.0, whole=False))
         sizes.append(sum(map(len, rows.values())))
     assert sizes[0] > 100 * sizes[1] > sizes[2] == 0
+
+
+def test_a_machine_that_gets_another_ipv4_address_is_still_one_in_both_versions(world):
+    world.exchange.seen.machines.macs = dict.fromkeys((FIRST, SECOND, IPV6), RED)
+    world.ask("before.test", source=FIRST)
+    world.ask("four.test", source=SECOND, now=4_000.0)
+    world.ask("six.test", source=IPV6, now=4_000.0)
+    assert refused(world, SECOND) == refused(world, IPV6) == {"four.test": 1, "six.test": 1}
+
+
+def test_a_sleeping_machine_behind_a_repeater_lends_its_neighbour_nothing(world):
+    world.exchange.seen.machines.macs = dict.fromkeys((FIRST, SECOND, IPV6), RED)
+    world.ask("four.test", source=FIRST)
+    world.ask("six.test", source=IPV6, now=130.0)
+    world.ask("awake.test", source=SECOND, now=4_000.0)
+    assert [refused(world, each) for each in (FIRST, SECOND)] == [{"four.test": 1}, {"awake.test": 1}]
+
+
+def test_the_first_holder_stays_although_it_has_returned_between_forged_mac_addresses(world):
+    records = world.exchange.seen.machines
+    records.macs = {LISTED: RED}
+    world.ask(DENIED, source=LISTED)
+    for number, mac in enumerate([BLUE, RED, *(each.to_bytes(6) for each in range(10))]):
+        records.macs[LISTED] = mac
+        meet(world, LISTED).note_lookup(numbered(number), 200.0 + number)
+    assert refused(world, RED) == {DENIED: 1}
+
+
+@pytest.mark.parametrize(
+    ("macs", "sender", "expected"),
+    [
+        pytest.param({FIRST: RED, IPV6: RED}, IPV6, [NAME], id="the same machine"),
+        pytest.param({}, IPV6, [NAME], id="perhaps the same machine, behind a tunnel"),
+        pytest.param({FIRST: RED, IPV6: BLUE}, IPV6, [], id="a neighbour"),
+        pytest.param({}, SECOND, [], id="a neighbour behind a tunnel"),
+    ],
+)
+def test_a_connection_has_no_name_that_only_another_machine_has_asked_for(world, macs, sender, expected):
+    seen, name = world.exchange.seen, names.from_text(NAME)
+    seen.machines.macs = macs
+    endpoint = world.endpoints.find(FIRST)
+    seen.owners.add_heir(endpoint, ())
+    meet(world, FIRST).note_lookup(name, 100.0)
+    target, machine = (packed("2001:db8::1"), 6, 22), meet(world, sender)
+    seen.connection(endpoint.key, target, [name], 101.0, audited=True, machine=machine)
+    del seen.owners.heirs[endpoint.key]
+    wanted = tuple(map(names.from_text, expected))
+    assert seen.connections(endpoint.key)[0].names == wanted
+
+    seen.connection(endpoint.key, target, [name], 102.0, audited=True, machine=machine)
+    assert machine.refusals[target].names == wanted
