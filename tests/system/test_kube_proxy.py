@@ -8,7 +8,6 @@ namespace `far` has the addresses of everything else: the node n2, its pods, and
 import json
 import socket
 import ssl
-import struct
 import sys
 from contextlib import closing
 from http.client import HTTPSConnection
@@ -36,6 +35,9 @@ PODS = {
 SERVICES = {
     "db": (("10.96.0.20", "fd00:96::20"), PODS["db"][2:]),
     "web": (("10.96.0.21", "fd00:96::21"), PODS["web"][2:]),
+    # Only the test of `learn` uses it. The kernel goes on sending the last packets of connections that other
+    # tests have had refused, and an audit records those too.
+    "docs": (("10.96.0.25", "fd00:96::25"), PODS["web"][2:]),
     "own": (("10.96.0.24", "fd00:96::24"), PODS["client"][2:]),
     "node": (("10.96.0.22",), (SERVER,)),
     "site": (("10.96.0.23",), (SITE,)),
@@ -303,8 +305,6 @@ def test_an_open_connection_through_a_service_ends_with_its_permission(cluster, 
         assert allowed.recv(100).startswith(b"HTTP")
         with pytest.raises((ConnectionResetError, TimeoutError)):
             revoked.recv(100)
-        # After an ordinary close, the kernel would keep sending the request, into the audit of a later test.
-        revoked.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
 def ask(cluster, *arguments):
@@ -322,8 +322,8 @@ def test_why_gives_the_verdict_of_the_packet(cluster, enforce):
 
 def test_learn_proposes_the_service_and_not_its_backend(cluster, enforce):
     def proposed():
-        expect(cluster, "web:8081", "")
-        return "web.shop.svc.cluster.local:8081/TCP" in ask(cluster, "learn", "default/client").stdout
+        expect(cluster, "docs:8081", "")
+        return "docs.shop.svc.cluster.local:8081/TCP" in ask(cluster, "learn", "default/client").stdout
 
     enforce("allow: [], mode: audit")
     wait_for(proposed, "the proposal", 30)
