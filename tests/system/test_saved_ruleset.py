@@ -62,7 +62,10 @@ def test_status_names_the_file_and_its_fix_works(host):
 
 
 def test_uninstall_names_the_file_and_its_fix_works(host):
-    *_, warning, fix, _ = host.sh(f"{SAVE}; dnsproxy uninstall --yes | grep -v ^deleted").splitlines()
+    host.sh(f"{SAVE}; systemctl stop 'dnsproxy.s*'")
+    host.sh("nft 'table inet dnsproxy-ended { set ended4 { type ipv4_addr; }; }'")  # as after a crash
+    *_, warning, fix, _ = host.sh("dnsproxy uninstall --yes | grep -v ^deleted").splitlines()
+    assert "dnsproxy" not in host.sh("nft list tables")
     assert warning.startswith(f"warning: {CONF}")
     tables = host.sh(f"{fix}\nsystemctl restart nftables; nft list tables")
     assert tables.splitlines() == ["table inet filter", "table inet mine"]  # The first is from Debian.
