@@ -190,7 +190,9 @@ def _destinations(flow: Tracked) -> dict[bytes, int]:
 def _wanted_slots(plan: Plan, addresses: set[bytes]) -> Generator[None, None, _Wanted]:
     """Find what the names of each endpoint open for some addresses, in steps."""
     wanted: dict[bytes, dict[str, Slots]] = defaultdict(dict)
-    for place in list(plan.places.values()) if addresses else ():
+    if not addresses:
+        return wanted
+    for place in list(plan.places.values()):
         for address in place.held_among(addresses):
             slots = wanted[address][place.key] = {}
             for name in place.names(address):

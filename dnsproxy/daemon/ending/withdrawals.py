@@ -123,10 +123,10 @@ class Withdrawals:
     def _of_departed_clients(self, former: Filler) -> Iterator[Withdrawal]:
         """Yield all addresses of an endpoint that has lost a client."""
         present = self._watched.get(former.key)
-        if present is None or {*present.filler.networks, *present.filler.macs} >= {
-            *former.networks,
-            *former.macs,
-        }:
+        if present is None:
+            return
+        clients = {*present.filler.networks, *present.filler.macs}
+        if clients.issuperset((*former.networks, *former.macs)):
             return
         departed = former._replace(key=NOBODY)  # What the endpoint permits no longer counts for them.
         for _, addresses in present.place.walk():
@@ -214,5 +214,5 @@ def _stored_addresses(state: Stored, fillers: dict[str, Filler]) -> Iterator[Wit
         if key in fillers:
             yield Withdrawal(fillers[key], addresses, is_certain=False, name=name)
     for key, address, *_, names in state.tables.get("zombies", ()):
-        for name in names if key in fillers else ():
-            yield Withdrawal(fillers[key], (address,), is_certain=False, name=name)
+        if key in fillers:
+            yield from (Withdrawal(fillers[key], (address,), is_certain=False, name=name) for name in names)

@@ -42,13 +42,17 @@ def entries(
 ) -> Iterator[tuple[Proposal, str]]:
     """Yield the entries with which an endpoint keeps what it has for the `used` wire names, with reasons."""
     lost = {statement.title for statement in lost_statements(before, after, endpoint)}
-    for name in sorted(used, key=names.to_text) if lost else ():
+    if not lost:
+        return
+    for name in sorted(used, key=names.to_text):
         verdict, subject = before.view(endpoint).verdict(name), names.to_text(name).removesuffix(".")
         if not (verdict.allowed and verdict.rule and is_sayable(subject)):
             continue
         grants = [grant for grant in verdict.grants.allowing if grant.rule.policy in lost]
         rule = grants[0].rule if grants else verdict.rule
-        for proposal in _proposals(subject, grants) if rule.policy in lost else ():
+        if rule.policy not in lost:
+            continue
+        for proposal in _proposals(subject, grants):
             # An entry for every port is kept in any case, since `allows` can try only single ports.
             need = learn.Need(f"{subject}.", proposal.ports, 1)
             if proposal.ports is None or proposal.cidrs or not learn.allows(after, endpoint, need):
@@ -64,9 +68,11 @@ def _proposals(subject: str, grants: Sequence[Grant]) -> Iterator[Proposal]:
         if not (grant.except_web or grant.server_names):  # A plain entry would open more than these.
             by_private_ranges[tuple(map(str, grant.cidrs))].append(grant)
     for cidrs, alike in by_private_ranges.items():
-        has_every_port = any(grant.ports is None for grant in alike)
-        ports = None if has_every_port else tuple(sorted({text for grant in alike for text in _ports(grant)}))
-        yield Proposal(subject=subject, ports=ports, cidrs=cidrs)
+        if any(grant.ports is None for grant in alike):
+            yield Proposal(subject=subject, ports=None, cidrs=cidrs)
+        else:
+            ports = {text for grant in alike for text in _ports(grant)}
+            yield Proposal(subject=subject, ports=tuple(sorted(ports)), cidrs=cidrs)
 
 
 def _ports(grant: Grant) -> Iterator[str]:
