@@ -194,9 +194,12 @@ SUBTLE_FAULTS = [
 @pytest.mark.parametrize(("setup", "code", "words"), SUBTLE_FAULTS, ids=[row[2] for row in SUBTLE_FAULTS])
 def test_a_subtle_fault_is_named(site, setup, code, words):
     (finding,) = Trial(site, setup).findings().values()
-    assert (finding["code"], finding["severity"]) == (code, "critical" if code == OPEN else "error")
+    assert (finding["code"], finding["severity"]) == (code, "critical")
     assert words in finding["message"]
-    assert site.dnsproxy("status", "--config", site.config, check=False).returncode == int(code == OPEN)
+    for options, fails in ([], True), (["--brief"], code == OPEN), (["--brief", "--before-rules"], False):
+        done = site.dnsproxy("status", *options, "--config", site.config, check=False)
+        assert done.returncode == int(fails), options
+        assert code == OPEN or words in " ".join(done.stdout.split())
     assert try_out(site, setup) == {}
 
 
@@ -272,7 +275,7 @@ def test_why_fails_only_if_no_listener_answers(site, setup, works):
 
 def test_a_wildcard_listener_and_a_real_device_outweigh_the_addresses_that_we_would_guess():
     with network(listen=["0.0.0.0:53"]) as site:
-        for admitted, severity, code in (FIRST, "warning", 0), ("10.9.0.5", "error", 1):
+        for admitted, severity, code in (FIRST, "warning", 0), ("10.9.0.5", "critical", 1):
             rules = RESTRICTING + dns_only_at("192.0.2.1", f"ip saddr {admitted}")
             trial = Trial(site, Setup(rules, ("10.1.0.0/24",), (FIRST,)))
             lookup = site.client.run("dig", "+time=1", "@192.0.2.1", "known.example.com", check=False)

@@ -224,12 +224,9 @@ def test_wrong_rules_get_a_finding_whose_fix_works(site, ruleset):
     load(site, ruleset)
     assert real_faults(site, ruleset) == set(ruleset.faults)
     (finding,) = alarms(site)
-    severity = "critical" if OPEN in ruleset.faults else "error"
-    assert (finding["code"], finding["severity"]) == (*ruleset.faults, severity)
+    assert (finding["code"], finding["severity"]) == (*ruleset.faults, "critical")
     assert ruleset.chain in finding["message"]
-    assert site.admin("GET", "/v1/status")["headline"]["tone"] == (
-        "bad" if severity == "critical" else "warn"
-    )
+    assert site.admin("GET", "/v1/status")["headline"]["tone"] == "bad"
     if UPSTREAM not in ruleset.faults:
         assert_why_agrees(site, ruleset)
 
