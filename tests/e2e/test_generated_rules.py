@@ -19,6 +19,7 @@ from helpers.router.own_rulesets import (
     UPSTREAM,
     by_hand,
     iptables,
+    lines_for_file,
     nft,
 )
 from helpers.router.rule_trials import (
@@ -28,6 +29,7 @@ from helpers.router.rule_trials import (
     LISTENERS,
     SECOND,
     STRANGER,
+    Probe,
     Setup,
     Trial,
     network,
@@ -239,6 +241,53 @@ def test_a_device_is_judged_on_its_own_route_and_no_fix_bypasses_its_tunnel(site
 def test_the_headline_names_the_ip_version_if_the_other_one_is_open(site, refused, ending):
     Trial(site, Setup(forward(f"{SETS}; {refused} reject", "accept"), *CLIENTS[0]))
     assert headline(site) == f"your firewall rules restrict default/client{ending}"
+
+
+def only_ipv4(more=""):
+    return forward(f"{REPLIES}; {SETS}; {more or 'counter'}; ip saddr 10.1.0.0/24 reject", "accept")
+
+
+def passes_over_ipv6(site, address):
+    return bool(send(site, [Probe("client", IPV6, address, 443)], 0.3)[1])
+
+
+@pytest.mark.parametrize("sets", [BOTH, BOTH[:1]], ids=["both sets", "only IPv4"])
+def test_a_network_that_is_open_over_the_ipv6_of_its_link_fails_status_until_that_is_closed(site, sets):
+    trial = Trial(site, Setup(only_ipv4(), ("10.1.0.0/24",), (FIRST,), sets))
+    assert passes_over_ipv6(site, STRANGER[6])
+    assert site.dnsproxy("status", "--config", site.config, check=False).returncode == 1
+    finding = trial.findings()[OPEN]
+    assert "over IPv6: it lists only IPv4, but client has fd00:1::/64 too" in finding["message"]
+
+    site.router.run("nft", "-f", "-", stdin=lines_for_file(finding["fix"]))
+    assert [passes_over_ipv6(site, each[6]) for each in (STRANGER, ALLOWED)] == [False, sets == BOTH]
+    assert headline(site) == "your firewall rules restrict default/client"
+    assert site.dnsproxy("status", "--config", site.config, check=False).returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("listed", "rule", "advice"),
+    [
+        ("10.1.0.0/24", "ip6 saddr fd00:1::/64 reject", None),
+        ("10.1.0.0/24", "ip6 saddr fd00:2::/64 reject", "nft list chains"),
+        ("10.1.0.0/26", "", "list the IPv6 addresses of its machines"),
+        ("10.1.0.0/26", f"ip6 saddr {IPV6} reject", None),
+    ],
+)
+def test_only_a_certain_way_over_ipv6_is_a_fault_and_no_advice_cuts_off_others(site, listed, rule, advice):
+    found = Trial(site, Setup(only_ipv4(rule), (listed,), (FIRST,))).findings()
+    assert passes_over_ipv6(site, STRANGER[6]) == (advice is not None)
+    assert [each["fix"].startswith(advice) for each in found.values()] == [True] * (advice is not None)
+
+
+def test_a_link_without_ipv6_is_not_open_over_it(site):
+    trial = Trial(site, Setup(only_ipv4(), ("10.1.0.0/24",), (FIRST,)))
+    (route,) = site.router.run("ip", "-6", "route", "show", "fd00:1::/64").stdout.splitlines()
+    site.router.batch(["route del fd00:1::/64"])
+    try:
+        assert trial.findings() == {}
+    finally:
+        site.router.batch([f"route add {route}"])
 
 
 def test_why_names_the_chain_that_refuses_the_queries(site):

@@ -562,6 +562,8 @@ def test_advice_matches_an_interface_only_if_all_behind_it_is_listed(monkeypatch
     assert re.findall("; ([^;]*) jump ", fix) == matches
     assert ("this leaves IPv6 open" in fix) == (len(listed) == 1 and BY_LINK not in matches)
     add_lines(fix)
+    if (listed, script) == (LAN[:1], ""):  # The link has IPv6, which the next advice closes.
+        add_lines(router.fault().fix)
     assert router.report().faults == []
 
 
