@@ -13,9 +13,9 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import Counter
 from contextlib import suppress
 from ipaddress import ip_address
-from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.linux import routes, rtnetlink
@@ -34,7 +34,9 @@ if TYPE_CHECKING:
     from dnsproxy.rules.snapshot import ServerMachine
     from dnsproxy.sources.shared_macs import Proof
 
-_REMEMBERED: Final = 1_024  # found addresses that the neighbour table has forgotten
+_REMEMBERED: Final = (
+    1_024  # found addresses in the networks of one endpoint that the neighbour table has forgotten
+)
 _SEARCH_PAUSES: Final = 1, 2, 4, 8, 16, 32, 1  # seconds after each of the searches that a new machine causes
 _SEARCHES_PER_SECOND: Final = 50  # Each one is a broadcast, so many addresses make those pauses longer.
 RESTS: Final = 5  # the pause after some work for the neighbour table, in times of that work
@@ -214,8 +216,8 @@ class Machines:
             # This host lacks its addresses during a boot and a shutdown, which must not make us forget.
             return FoundMachines(bindings=self.found.bindings)
         present, shared = self.present(), set(self._shared.proofs)
-        forgotten = (binding for binding in self.found.bindings.items() if binding[0] not in present)
-        remembered = dict(islice(forgotten, _REMEMBERED))
+        forgotten = {address: mac for address, mac in self.found.bindings.items() if address not in present}
+        remembered = _worth_remembering(forgotten, exposure)
         return exposure.machines(present, self._read_routes(), remembered=remembered, shared=shared)
 
     def _complete(self, found: FoundMachines) -> dict[Endpoint, Endpoint]:
@@ -324,3 +326,18 @@ class Machines:
         if self.locator.directory is None and self.inside:
             whereabouts = Whereabouts(self.locator.links())
         return MachineMemory(self.found.bindings, whereabouts, dict(self._shared.proofs))
+
+
+def _worth_remembering(forgotten: Mapping[bytes, bytes], exposure: Exposure) -> dict[bytes, bytes]:
+    """Limit the MAC addresses of absent machines. The guests of a network push out only each other."""
+    # The files limit the number of the addresses that they list one by one.
+    listed = {address for each in exposure.endpoints for address in each.single_addresses}
+    remembered, counts = {}, Counter[object]()
+    for address, mac in forgotten.items():
+        if address not in listed:
+            owner = exposure.owner_of(address)
+            counts[owner] += 1
+            if counts[owner] > _REMEMBERED:
+                continue
+        remembered[address] = mac
+    return remembered

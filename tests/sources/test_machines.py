@@ -517,6 +517,28 @@ def test_a_free_endpoint_on_a_covered_link_stays_free_beside_a_policy_for_everyb
     assert (names_of(router, "fd00:1::20"), names_of(router, "fd00:1::5")) == (NAMES, [A])
 
 
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"tv": short("10.1.0.5", allow=[A]), "guests": short("10.2.0.0/24", deny=[C])},
+        {"tv": short("10.1.0.4/30", allow=[A]), "guests": short("10.2.0.0/24", deny=[C])},
+        {"both": short("10.1.0.5", "10.2.0.0/24", allow=[A])},
+    ],
+    ids=["address", "small network", "same file"],
+)
+def test_guests_that_have_come_and_gone_push_out_no_listed_machine(router, monkeypatch, files):
+    monkeypatch.setattr(machines, "_REMEMBERED", 4)
+    edit(router, **files)
+    router.see(TV, 1, "fd00:1::5")  # The kernel has forgotten its idle IPv4 address.
+    for number in range(100, 110):
+        router.see(guest := f"00:00:00:00:01:{number:x}", 2, f"10.2.0.{number}")
+        router.see(guest, 2)
+    assert names_of(router, "fd00:1::5") == [A]
+    assert len(router.rules.machines.found.bindings) == 1 + 4
+    router.restart()
+    assert names_of(router, "fd00:1::5") == [A]
+
+
 def test_a_denial_that_a_guess_would_lose_is_a_gap(router):
     edit(router, tv=short("10.1.0.5", allow=[A, C]), ads=short("fd00:1::/64", deny=[C]))
     assert "lacks the denials of" in gaps(router)["default/tv"]
