@@ -4,8 +4,7 @@ A record is stored under the key of its endpoint, with the clients that it was m
 of them, the record
 
     follows    them to a part of the same file, or to an endpoint with the very same clients, or else
-    ends       if the key now stands for other clients, or else
-    waits      until it expires, since its file may come back.
+    waits      until it expires, since they may come back. If other clients have its key, it gets a new one.
 
 For example, tv.yaml lists 10.1.0.5. While no daemon runs, the user renames it to kitchen.yaml, and writes a
 new tv.yaml for 10.1.0.6. The next start gives the record to `kitchen`, and `tv` begins with an empty one.
@@ -13,6 +12,7 @@ new tv.yaml for 10.1.0.6. The next start gives the record to `kitchen`, and `tv`
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import TYPE_CHECKING
 
 from dnsproxy.proxy.records.audit import record_keys
@@ -59,6 +59,10 @@ def settle_records(
     # 0.14.0 has stored no clients. At a start, its records count as those of the endpoints that are there.
     taken = {key for key in present.keys() - staying if key in owners or old_table is not None}
     deserted = taken | {key for key, _ in followed}
+    for key in taken.intersection(owners).difference(former for former, _ in followed):
+        waiting_key = f"{key}~{sha256(' '.join(owners[key]).encode()).hexdigest()[:8]}"
+        owners[waiting_key] = owners[key]
+        followed.add((key, waiting_key))
     _rename(seen, deserted, followed)
     waiting = (
         key for key in owners.keys() - present.keys() if any(map(seen.has_record, record_keys(seen, key)))

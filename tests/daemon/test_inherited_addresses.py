@@ -206,7 +206,7 @@ def test_a_name_counts_as_the_own_one_of_an_heir_only_if_its_machine_has_asked(c
 @pytest.mark.parametrize(
     ("clients", "stays"), [("192.0.2.10, 192.0.2.11", True), ("192.0.2.0/28", True), ("192.0.2.11", False)]
 )
-def test_all_records_of_an_endpoint_end_with_its_last_client(clients, stays):
+def test_all_records_of_an_endpoint_leave_with_its_last_client(clients, stays):
     world = Idle()
     seen = world.exchange.seen
     keys = record_keys(seen, "default/ci")
@@ -274,6 +274,16 @@ def test_a_record_waits_while_its_file_is_away():
     edit(world, {})
     edit(world, {"tv.yaml": TV.replace(".10", ".12")})
     assert endpoints_with_records(world) == []
+
+
+def test_a_record_is_back_when_a_mistyped_client_is_corrected():
+    world = Idle()
+    edit(world, {"tv.yaml": TV})
+    record_connection(world, "default/tv")
+    edit(world, {"tv.yaml": TV.replace(".10", ".100")})
+    assert endpoints_with_records(world) == []
+    edit(world, {"tv.yaml": TV})
+    assert endpoints_with_records(world) == ["tv"]
 
 
 @pytest.mark.parametrize(
