@@ -45,7 +45,6 @@ HOLDERS: Final = 4  # records of one IP address
 ADDRESSES: Final = 16  # records that count as listed because of one MAC address
 
 _NAMES_PER_REFUSAL: Final = 4  # A refusal takes more memory, so a record has fewer of them.
-_SILENCE: Final = 300.0  # seconds without IPv4 after which we take a machine to be away
 _MAC_SIZE: Final = 6
 _IPV4_SIZE: Final = 4
 
@@ -187,16 +186,20 @@ class MachineRecords:
         if not mac or self.is_shared_mac(mac):
             return alone
         with_mac = self._by_mac.get(mac, [])
-        last_uses = {each.address: each.last for each in with_mac if len(each.address) == _IPV4_SIZE}
+        in_ipv4 = [each for each in with_mac if len(each.address) == _IPV4_SIZE]
+        # The kernel has several IPv4 addresses for the machines behind a repeater.
+        present = {each.address for each in in_ipv4 if self._mac_of(each.address) == mac}
         if len(address) == _IPV4_SIZE:
-            last_uses.setdefault(address, inf)  # It has only just arrived.
-        if len(last_uses) <= 1:
+            present.add(address)
+        if len(present) > 1:
+            return alone
+        if len(present.union(each.address for each in in_ipv4)) <= 1:
             return list(with_mac)
-        # Several IPv4 addresses at one MAC address are the machines behind a repeater, or one machine that
-        # has got a new address. Either way, what is used long after all but one fell silent is one machine.
-        others_left_at = sorted(last_uses.values())[-2] + _SILENCE
-        present = [each for each in with_mac if each.last > others_left_at]
-        return present if record in present else alone
+        # A further address is the former one of this machine, or that of a neighbour that has left. Either
+        # way, what has been used since then is of one machine.
+        left_at = max(each.last for each in in_ipv4 if each.address not in present)
+        in_use = [each for each in with_mac if each.last > left_at or each.address in present]
+        return in_use if record in in_use else alone
 
     def names_of_connection(self, machine: MachineRecord, names: Collection[bytes]) -> list[bytes]:
         """Return those wire names of an address for which a machine may have connected to it."""
@@ -242,7 +245,11 @@ class MachineRecords:
         is_listed = self._is_listed(address, mac, endpoint, record)
         if record is None:
             if not is_listed and self._unlisted >= UNLISTED:
-                return None
+                # A neighbour on a link need not wait for `make_room`, while senders may be forged.
+                without_mac = (each for each in self._unlisted_records() if not each.mac)
+                if not mac or (doubtful := next(without_mac, None)) is None:
+                    return None
+                self._drop(doubtful)
             record = self.add(address, mac)
         self.set_listed(record, is_listed=is_listed)
         return record

@@ -203,19 +203,30 @@ def test_one_lookup_does_not_rewrite_a_record_and_silence_writes_nothing(world):
 
 
 def test_a_machine_that_gets_another_ipv4_address_is_still_one_in_both_versions(world):
-    world.exchange.seen.machines.macs = dict.fromkeys((FIRST, SECOND, IPV6), RED)
+    macs = world.exchange.seen.machines.macs = dict.fromkeys((FIRST, SECOND, IPV6), RED)
     world.ask("before.test", source=FIRST)
-    world.ask("four.test", source=SECOND, now=4_000.0)
-    world.ask("six.test", source=IPV6, now=4_000.0)
+    del macs[FIRST]
+    world.ask("four.test", source=SECOND, now=101.0)
+    world.ask("six.test", source=IPV6, now=101.0)
     assert refused(world, SECOND) == refused(world, IPV6) == {"four.test": 1, "six.test": 1}
 
 
-def test_a_sleeping_machine_behind_a_repeater_lends_its_neighbour_nothing(world):
-    world.exchange.seen.machines.macs = dict.fromkeys((FIRST, SECOND, IPV6), RED)
+def test_a_machine_that_has_left_a_repeater_lends_its_neighbour_nothing(world):
+    macs = world.exchange.seen.machines.macs = dict.fromkeys((FIRST, SECOND, IPV6), RED)
+    world.ask("six.test", source=IPV6)
     world.ask("four.test", source=FIRST)
-    world.ask("six.test", source=IPV6, now=130.0)
+    del macs[FIRST]
     world.ask("awake.test", source=SECOND, now=4_000.0)
     assert [refused(world, each) for each in (FIRST, SECOND)] == [{"four.test": 1}, {"awake.test": 1}]
+
+
+def test_a_new_neighbour_gets_a_record_at_once_after_a_flood_of_senders(world):
+    world.exchange.seen.machines.macs = {FIRST: RED}
+    for number in range(machines.UNLISTED):
+        meet(world, (0x0A010000 + number).to_bytes(4))
+    world.ask(DENIED, source=FIRST)
+    assert refused(world, FIRST) == {DENIED: 1}
+    assert len(list(world.exchange.seen.machines)) == machines.UNLISTED
 
 
 def test_the_first_holder_stays_although_it_has_returned_between_forged_mac_addresses(world):
