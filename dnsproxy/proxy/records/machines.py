@@ -208,10 +208,13 @@ class MachineRecords:
             return asked
         # It may use an answer of which nobody knows who has asked for it. And behind a tunnel, its lookups
         # in the other IP version have a record of their own.
-        askers = {name: [each for each in self if name in each.asked] for name in names}
-        return [
-            name for name in names if not askers[name] or any(map(machine.may_share_machine, askers[name]))
-        ]
+        wanted = set(names)
+        perhaps_own: set[bytes] = set()
+        of_others: set[bytes] = set()
+        for record in self:
+            if common := record.asked.keys() & wanted:
+                (perhaps_own if machine.may_share_machine(record) else of_others).update(common)
+        return [name for name in names if name in perhaps_own or name not in of_others]
 
     def by_endpoint(self, table: EndpointTable) -> dict[str, list[MachineRecord]]:
         """Return the records of the machines that each endpoint has now, by its key."""
