@@ -72,7 +72,7 @@ class MachineRows:
         refusals = [entry for entry in record.refusals.values() if entry.last >= on_disk.last]
         self._serial += 1
         key = f"{MEMO}{record.address.hex()}/{self._serial:012}"
-        content = record.mac.hex(), record.is_listed, asked, *refusal_fields(refusals, offset)
+        content = record.mac.hex(), record.serial, record.is_listed, asked, *refusal_fields(refusals, offset)
         rows[key] = json.dumps(content, default=lambda octets: octets.decode("latin-1")).encode()
         on_disk.keys.append(key)
         on_disk.room -= len(asked) + len(refusals) + _ROW_COST
@@ -107,6 +107,7 @@ class MachineRows:
                 on_disk.last, on_disk.mac = record.last, record.mac
                 self._obsolete.remove(key)
         self._wire_names = {}
+        self._records.sort_holders()  # The order of the rows tells only when each record was written anew.
         # The daemon may have been stopped for long. Whether an endpoint still has a name is settled later.
         self._records.shortened.update(each for each in self._records if each.expire(now, lambda _: True))
 
@@ -119,8 +120,8 @@ class MachineRows:
         now: float,
     ) -> MachineRecord:
         """Add a row to the record of its MAC address among the `holders` of its IP address."""
-        mac_text, is_listed, asked, names, connections = content
-        mac = bytes.fromhex(mac_text)
+        mac_text, serial, is_listed, asked, names, connections = content
+        mac, serial = bytes.fromhex(mac_text), int(serial)
         times = {
             self._wire_names.setdefault(text, text.encode("latin-1")): restored_time(last, offset, now)
             for text, last in dict(asked).items()
@@ -129,6 +130,7 @@ class MachineRows:
         if mac not in holders:
             holders[mac] = self._records.add(address, mac)
         record = holders[mac]
+        record.serial = serial
         self._records.set_listed(record, is_listed=is_listed)
         record.asked |= times
         record.refusals |= refusals

@@ -22,7 +22,6 @@ from __future__ import annotations
 from collections import defaultdict
 from functools import partial
 from heapq import nlargest
-from itertools import count
 from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
@@ -48,8 +47,6 @@ _NAMES_PER_REFUSAL: Final = 4  # A refusal takes more memory, so a record has fe
 _MAC_SIZE: Final = 6
 _IPV4_SIZE: Final = 4
 
-_serials = count()
-
 
 class MachineRecord:
     """What one machine has done at one address. Times are monotonic seconds."""
@@ -66,10 +63,12 @@ class MachineRecord:
         "serial",
     )
 
-    def __init__(self, address: bytes, mac: bytes, ask_for_room: Callable[[MachineRecord], bool]) -> None:
+    def __init__(
+        self, address: bytes, mac: bytes, serial: int, ask_for_room: Callable[[MachineRecord], bool]
+    ) -> None:
         self.address = address
         self.mac = mac  # empty if it is not known, as behind another router
-        self.serial = next(_serials)  # An older record has a lower one.
+        self.serial = serial  # An earlier holder of the address has a lower one.
         self.is_listed = False
         self.last = -inf  # of its last query or refused connection
         self.asked: dict[bytes, float] = {}  # the last time of each wire name that was allowed or audited
@@ -271,15 +270,20 @@ class MachineRecords:
     def add(self, address: bytes, mac: bytes) -> MachineRecord:
         """Return a new record, as that of the latest holder of an address."""
         # The first holder stays, so a sender with changing MAC addresses replaces only its own records.
-        if len(self._by_address.get(address, ())) >= HOLDERS:
-            later_holders = sorted(self._by_address[address], key=attrgetter("serial"))[1:]
-            self._drop(min(later_holders, key=attrgetter("is_listed", "last")))
-        record = MachineRecord(address, mac, self._give_room)
+        holders = sorted(self._by_address.get(address, ()), key=attrgetter("serial"))
+        if len(holders) >= HOLDERS:
+            self._drop(min(holders[1:], key=attrgetter("is_listed", "last")))
+        record = MachineRecord(address, mac, holders[-1].serial + 1 if holders else 0, self._give_room)
         self._by_address.setdefault(address, []).append(record)
         if mac:
             self._by_mac.setdefault(mac, []).append(record)
         self._count(record, 1)
         return record
+
+    def sort_holders(self) -> None:
+        """Take the machine that has used an address last for its latest holder."""
+        for holders in self._by_address.values():
+            holders.sort(key=attrgetter("last"))
 
     def set_listed(self, record: MachineRecord, *, is_listed: bool) -> None:
         """Take a record out of the shared limits, or put it under them."""

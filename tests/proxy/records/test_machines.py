@@ -262,3 +262,26 @@ def test_a_connection_has_no_name_that_only_another_machine_has_asked_for(world,
 
     seen.connection(endpoint.key, target, [name], 102.0, audited=True, machine=machine)
     assert machine.refusals[target].names == wanted
+
+
+def after_restart(seen, disk, now):
+    list(seen.take(disk, now, 0.0, whole=False))
+    restarted = Seen()
+    restarted.restore({key: row for key, row in disk.items() if row}, 0.0, now)
+    return restarted.machines
+
+
+@pytest.mark.parametrize("lookups_after_return", [1, 20])  # Many of them have the whole record written anew.
+def test_a_restart_keeps_the_first_and_the_latest_holder_of_an_address(world, lookups_after_return):
+    seen, disk, now = world.exchange.seen, {}, 100.0
+    for mac, lookups in (RED, 10), (BLUE, 1), *[(RED, 1)] * lookups_after_return:
+        seen.machines.macs, now = {LISTED: mac}, now + 1
+        for number in range(lookups):
+            meet(world, LISTED).note_lookup(numbered(number), now)
+        records = after_restart(seen, disk, now)
+    assert records.at(LISTED).mac == RED  # The neighbour table is empty, as after a boot.
+
+    for number in range(10):
+        records.macs = {LISTED: number.to_bytes(6)}
+        records.meet(LISTED, world.endpoints.find(LISTED)).note_lookup(numbered(number), 200.0 + number)
+    assert [len(each.asked) for each in records.of_machine(RED)] == [10]
