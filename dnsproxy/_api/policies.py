@@ -57,6 +57,7 @@ class Policies:
     _table: EndpointTable
     _statements: Sequence[Statement]
     _notes: Sequence[Problem]
+    _left_out: tuple[Problem, ...]  # why some files were not read as policies
     _compiled: dict[Enforcement, Policy]
 
     def __init__(self) -> None:
@@ -90,7 +91,7 @@ class Policies:
     def _from_texts(
         cls,
         texts: Iterable[tuple[str, str]],
-        notes: Iterable[Problem],
+        left_out: Iterable[Problem],
         server_names: bool,
         read_list: ListReader | None = None,
     ) -> Self:
@@ -101,7 +102,8 @@ class Policies:
         host = built_in_host()
         host = next((endpoint for endpoint in endpoints if endpoint.key == host.key), host)
         policies._table = EndpointTable(endpoints, host)
-        policies._statements, policies._notes = content.statements, [*notes, *content.notes]
+        policies._left_out = tuple(left_out)
+        policies._statements, policies._notes = content.statements, [*policies._left_out, *content.notes]
         policies._compiled = {}
         return policies
 

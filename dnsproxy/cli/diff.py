@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -14,7 +15,11 @@ from dnsproxy.errors import DocumentError
 from dnsproxy.util.text import printable
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from dnsproxy.cli.output import Row
+    from dnsproxy.config import Config
+    from dnsproxy.errors import Problem
 
 EXIT_CODES: Final = {"no-loss": 0, "loss": 7, "unknown": 8}
 SHOWN: Final = 20  # changes of one kind for each endpoint
@@ -60,7 +65,6 @@ def diff(directory: Path, socket: Path | None, config: Path, output: str) -> int
 
 def _texts(directory: Path, config: Path) -> Row:
     """Return the files and lists that a reload would read; DocumentError if it would not apply them all."""
-    from dnsproxy.firewall import capacity
     from dnsproxy.sources import inputs, units
     from dnsproxy.sources.files import load_documents
 
@@ -70,9 +74,8 @@ def _texts(directory: Path, config: Path) -> Row:
         section = section.model_copy(update={"saved": directory})
     loaded = load_documents(settings.model_copy(update={"policy": section}))
     errors = units.unusable(settings, loaded.endpoints)
-    errors += capacity.oversized(
-        loaded.policy, loaded.endpoints.endpoints, firewall=settings.firewall.governs
-    )
+    if loaded.left_out:  # The daemon judges the edit, but it does not get these files.
+        errors += _dropped(settings, directory, loaded.left_out)
     if errors:
         raise DocumentError(errors)
     assert loaded.inputs is not None, "they were read from files"
@@ -83,6 +86,20 @@ def _texts(directory: Path, config: Path) -> Row:
             files[name] = parsed.text
             lists |= parsed.content.lists
     return {"files": files, "lists": lists}
+
+
+def _dropped(settings: Config, directory: Path, left_out: Iterable[Problem]) -> list[Problem]:
+    """Return the reasons for leaving out files of a directory that would replace policies in force."""
+    from dnsproxy.daemon.last_rules import last_in_force
+    from dnsproxy.sources.mistakes import dropped
+
+    by_future_place: dict[Problem, Problem] = {}
+    for problem in left_out:
+        path = Path(problem.file)
+        if path.is_relative_to(directory):
+            path = settings.policy.directory / path.relative_to(directory)
+        by_future_place[replace(problem, file=str(path))] = problem
+    return [by_future_place[each] for each in dropped(last_in_force(settings), by_future_place)]
 
 
 def _result(report: Row) -> str:

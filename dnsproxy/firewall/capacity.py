@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import Problem, TooLargeError
 from dnsproxy.firewall.endpoint import Program
 from dnsproxy.namemanager.elements import SET_SIZE
 from dnsproxy.rules.ports import all_ports
-from dnsproxy.rules.selection import Selection
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
+    from collections.abc import Iterable, Iterator
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.pattern import Pattern
     from dnsproxy.rules.policy import Policy
+    from dnsproxy.rules.selection import Selection
     from dnsproxy.rules.statements import Statement
 
 _SURELY_FITS: Final = 400  # pairs of a peer and a port, which need not be compiled to know that
@@ -27,24 +28,19 @@ def oversized(policy: Policy, endpoints: Iterable[Endpoint], *, firewall: bool) 
     """Return the limits that these endpoints exceed. Rules are counted only if our `firewall` is in use."""
     # Endpoints with the same policies have the same problems, so one of them stands for all.
     examples = {policy.selection(endpoint): endpoint.key for endpoint in endpoints}
-    return [problem for selection, key in examples.items() for problem in _excess(selection, key, firewall)]
+    found = (excesses(selection, key, firewall=firewall) for selection, key in examples.items())
+    return [problem for _, problem in chain.from_iterable(found)]
 
 
-def problems(policy: Policy, endpoints: Collection[Endpoint], *, firewall: bool) -> Iterator[Problem]:
-    """Yield the problems of `oversized`, and those of each statement that selects no endpoint yet."""
-    yield from oversized(policy, endpoints, firewall=firewall)
-    in_use = {statement for endpoint in endpoints for statement in policy.selecting(endpoint)}
-    for statement in policy.statements:
-        if statement not in in_use:
-            alone = Selection.of((statement,), policy.enforcement)
-            yield from _excess(alone, "an endpoint with this policy", firewall)
+def excesses(selection: Selection, key: str | None, *, firewall: bool) -> Iterator[tuple[str, Problem]]:
+    """Yield each name that has too many ports, or "" for too many rules, with its error.
 
-
-def _excess(selection: Selection, subject: str, firewall: bool) -> Iterator[Problem]:
+    `key` is that of an endpoint with these policies, if there is one.
+    """
     if selection.port_count > SET_SIZE:
         yield from _too_many_ports(selection)
     if firewall:
-        yield from _too_many_rules(selection, subject)
+        yield from (("", each) for each in _too_many_rules(selection, key or "an endpoint with this policy"))
 
 
 def _too_many_rules(selection: Selection, subject: str) -> Iterator[Problem]:
@@ -64,8 +60,8 @@ def _count_peer_port_pairs(statement: Statement) -> int:
     )
 
 
-def _too_many_ports(selection: Selection) -> Iterator[Problem]:
-    """Yield an error for each name of which not even one address fits into a set."""
+def _too_many_ports(selection: Selection) -> Iterator[tuple[str, Problem]]:
+    """Yield each name of which not even one address fits into a set, with its error."""
     grants_of: dict[Pattern, list[Grant]] = {}
     for statement in selection.statements:
         for pattern, grant in statement.grants:
@@ -78,4 +74,4 @@ def _too_many_ports(selection: Selection) -> Iterator[Problem]:
                 f"this name opens {count:,} ports, counted for each protocol, but the limit is "
                 f"{SET_SIZE:,}; to allow every port, omit the ports"
             )
-            yield Problem(rule.file, rule.line, rule.column, rule.path, message)
+            yield rule.text, Problem(rule.file, rule.line, rule.column, rule.path, message)

@@ -3,8 +3,7 @@
 `deny: [ads.txt]` denies a DNS name that nobody asks for, and nothing of the list in that file.
 `clients: [0.0.0.0]` lists an address that no machine has, so the policy restricts nobody.
 
-Release 0.13.0 accepted these, so they never keep a policy from loading at a start. They fail `check` and
-`status`, and a reload refuses the edit that adds one. The `code` of each error is that of its finding.
+sources/flaws.py says what becomes of such a policy.
 """
 
 from __future__ import annotations
@@ -30,8 +29,10 @@ if TYPE_CHECKING:
     from dnsproxy.util.yaml.yamldoc import Path
     from dnsproxy.wire.addresses import Network
 
+# The codes of the errors. The first two are also those of their findings.
 NO_CLIENT: Final = "applies-to-nobody"
 NO_TARGET: Final = "policy-unenforced"
+_LOST_DENIAL: Final = "lost-denial"  # Something stays open that the entry was meant to close.
 
 # No machine has an address with a first byte of zero, but that is how a suffix or an EUI-64 reads.
 _WITHOUT_PREFIX: Final = ip_network("::/8")
@@ -44,6 +45,11 @@ def errors(stated: Iterable[Statement], notes: Iterable[Problem] = ()) -> list[P
     """Return the errors of some policies. Those of Endpoints are among the `notes` of their files."""
     of_policies = chain.from_iterable(statement.unmatched for statement in stated)
     return distinct([*of_policies, *(note for note in notes if note.code == NO_CLIENT)])
+
+
+def lost_denials(stated: Iterable[Statement]) -> list[Problem]:
+    """Return those errors of some policies that leave something open. The others only allow too little."""
+    return [error for error in errors(stated) if error.code == _LOST_DENIAL]
 
 
 def of_endpoint(source: Object) -> Iterator[Problem]:
@@ -62,10 +68,15 @@ def of_policy(source: Object, spec: EgressPolicySpec, files_beside: Container[st
         yield from _of_clients(source, ("clients",), spec.clients)
     for key in "allow", "resolve", "deny":
         for place, entry in enumerate(getattr(spec, key) or ()):
-            if message := _about_entry(entry, files_beside):
-                yield replace(
-                    source.document.problem((*source.spec_path, key, place), message), code=NO_TARGET
-                )
+            path = (*source.spec_path, key, place)
+            # An exception does the opposite of its entry.
+            for message, denies in (
+                (_about_entry(entry, files_beside), key == "deny"),
+                (_about_exceptions(entry, files_beside), key != "deny"),
+            ):
+                if message:
+                    code = _LOST_DENIAL if denies else NO_TARGET
+                    yield replace(source.document.problem(path, message), code=code)
 
 
 def of_denials(statement: Statement) -> Iterator[Problem]:
@@ -75,7 +86,7 @@ def of_denials(statement: Statement) -> Iterator[Problem]:
         "toCIDR. If this policy is for a cluster, check it with --kubernetes"
     )
     for rule in (denial.rule for denial in statement.denials if denial.peers.opaque):
-        yield Problem(rule.file, rule.line, rule.column, rule.path, message, NO_TARGET)
+        yield Problem(rule.file, rule.line, rule.column, rule.path, message, _LOST_DENIAL)
 
 
 def _of_clients(source: Object, path: Path, clients: Iterable[Client | str]) -> Iterator[Problem]:
@@ -103,11 +114,6 @@ def _about_entry(entry: Resolve | Deny, files_beside: Container[str]) -> str | N
             return f"no server has the address {as_text(network)}, so `cidrs` lets nothing pass: {advice}"
     if entry.names is not None:
         return _about_name(entry.names.written, files_beside)
-    for excepted in entry.exceptions or ():
-        if _is_file(excepted.written, files_beside):
-            return (
-                f"{excepted.written!r} is the name of a file, but `except` takes only names: write them here"
-            )
     if not isinstance(entry, Allow | Deny) or entry.address is None:
         return None
     if entry.ports == []:
@@ -115,6 +121,15 @@ def _about_entry(entry: Resolve | Deny, files_beside: Container[str]) -> str | N
     # Whole reserved networks, such as 0.0.0.0/8, are written on purpose.
     if entry.address.num_addresses == 1 and (advice := _advice_without_prefix(entry.address)):
         return f"no server has the address {as_text(entry.address)}, so this matches nothing: {advice}"
+    return None
+
+
+def _about_exceptions(entry: Resolve | Deny, files_beside: Container[str]) -> str | None:
+    for excepted in entry.exceptions or ():
+        if _is_file(excepted.written, files_beside):
+            return (
+                f"{excepted.written!r} is the name of a file, but `except` takes only names: write them here"
+            )
     return None
 
 

@@ -50,6 +50,9 @@ def load(options: Options) -> tuple[Contribution, set[str]]:
     # This one is always there, so that no file can leave the command unrestricted by default.
     own = allowing("allow", endpoint, entries, lists)
     own += _denying(endpoint, options)
+    # A command has no former policies to return to. So it runs in spite of a flaw, unless that opens more.
+    if errors := unmatched.lost_denials([*own, *policies]):
+        raise DocumentError(errors)
     entries += lists.lines_with_hints()
     notes += lists.notes
     notes += unmatched.errors(own)

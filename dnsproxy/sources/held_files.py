@@ -19,24 +19,22 @@ import os
 import re
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.errors import DocumentError, Problem, distinct
 from dnsproxy.rules.clients import as_text
 from dnsproxy.rules.successions import owner_of_network
-from dnsproxy.sources.files import is_enforced, mistakes_of_edit, with_former_files
+from dnsproxy.sources.files import is_enforced, with_former_files
+from dnsproxy.sources.mistakes import missed_clients
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Iterator, Mapping
 
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.parsing import ParsedFile
     from dnsproxy.rules.policy import Policy
-    from dnsproxy.sources.files import Loaded
-
-# Adds the endpoints and policies of the other sources to those of files.
-Beside: TypeAlias = "Callable[[Loaded], Loaded]"
+    from dnsproxy.sources.files import Beside, Loaded
 
 HELD_EDIT: Final = "held"  # the code of the problem that says why a file is held
 _ADVICE: Final = "To apply the change, run: dnsproxy reload"
@@ -79,21 +77,18 @@ def suspicions(before: Loaded, after: Loaded) -> list[Suspicion]:
 
 def hold_while_running(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
     """Return the documents after an edit that nobody has confirmed. DocumentError if holding is no help."""
-    beside = _remembering(beside)
-    if mistakes := mistakes_of_edit(config, beside(before), beside(after)):
-        raise DocumentError(mistakes)
-    result, _ = _hold(config, before, after, beside, released=set())
+    result, _ = _hold(config, before, after, remembering(beside), released=set())
     return result
 
 
 def hold_at_start(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
     """Return the same for a start, which holds no file if that frees a client that the file restricts."""
-    beside = _remembering(beside)
+    beside = remembering(beside)
     result = _release_harmful(config, before, after, beside)
 
     # A reload would not confirm a mistake, so the user has to read of that, and not of the held file.
-    if mistakes := mistakes_of_edit(config, beside(before), beside(after)):
-        if mistakes_of_edit(config, beside(before), beside(result)):
+    if mistakes := missed_clients(before, after, beside):
+        if missed_clients(before, result, beside):
             raise DocumentError(mistakes)
         explained = {mistake.file for mistake in mistakes}
         others = (problem for problem in result.not_applied if problem.file not in explained)
@@ -156,7 +151,7 @@ def _clients_in(file: ParsedFile) -> set[str]:
     return set(map(as_text, chain(of_endpoints, *(clients.machines for clients in short_files))))
 
 
-def _remembering(beside: Beside) -> Beside:
+def remembering(beside: Beside) -> Beside:
     """Return a function that combines each version only once, since that compiles all policies."""
     results: dict[Policy, Loaded] = {}
 

@@ -5,8 +5,7 @@ port. So `example.com:443/TLS` would open every site of its address, and `exampl
 beside `deny: ["0.0.0.0/0:22"]`. Both are errors. The second is only a note if nothing shows that rules use
 the sets, since a daemon may just filter names.
 
-Release 0.13.0 accepted these, so they never keep a policy from loading at a start. They fail `check` and
-`status`, and a reload refuses the edit that adds one.
+flaws.py says what becomes of a policy with such an error.
 """
 
 from __future__ import annotations
@@ -31,7 +30,6 @@ if TYPE_CHECKING:
     from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.peers import Connections, Rule
     from dnsproxy.rules.policy import Policy
-    from dnsproxy.sources.files import Loaded
 
 _ADD_TWINS: Final = 'add the lines from "Enforce ports" in docs/sets.md to your rules, and load them'
 _MAY_BE_OPEN: Final = (
@@ -71,15 +69,6 @@ def unenforced(
             for rule, opener in _open_denials(config, policy, endpoint):
                 errors[rule] = _at(rule, _about_denied_ports(opener))
     return errors
-
-
-def newly_unenforced(config: Config, before: Loaded, after: Loaded) -> list[Problem]:
-    """Return the errors that an edit adds. An entry that has only moved in its policy is not new."""
-    errors = unenforced(config, after.endpoints, after.policy)
-    if not errors:
-        return []
-    known = {(rule.policy, rule.text) for rule in unenforced(config, before.endpoints, before.policy)}
-    return [error for rule, error in errors.items() if (rule.policy, rule.text) not in known]
 
 
 def _is_admitted_by_sets(config: Config, policy: Policy, endpoint: Endpoint) -> bool:

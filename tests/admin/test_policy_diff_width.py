@@ -61,6 +61,8 @@ def random_team(chance):
 
 @pytest.mark.parametrize("seed", range(30))
 async def test_the_result_is_that_of_judging_each_address_of_each_endpoint(seed, monkeypatch):
+    # Some random policies have flaws. They could be in force all the same, so they have to compare alike.
+    monkeypatch.setattr("dnsproxy.admin.policy_diff.mistakes_of_edit", lambda *_: [])
     chance = random.Random(seed)
     teams = [random_team(chance) for _ in range(4)]
     world = await site(*documents(teams), chance.choice(["firewall: {inside: [lan]}"] * 3 + ["{}"]))

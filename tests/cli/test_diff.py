@@ -94,13 +94,6 @@ def test_a_policy_that_a_reload_would_leave_out_is_an_error(diff, daemon, folder
     assert (diff({})[0], daemon.asked) == (3, [])
 
 
-def test_a_policy_that_is_too_large_for_the_kernel_is_an_error(diff, daemon, folder):
-    many_ports = native("ci", *(f"a.test:{first}-{first + 255}" for first in range(1, 25_601, 256)))
-    (folder / "new").mkdir()
-    (folder / "new/ci.yaml").write_text(document("Endpoint", "ci", addresses=["10.1.0.5"]) + many_ports)
-    assert (diff({}, directory="new")[0], daemon.asked) == (3, [])
-
-
 @pytest.mark.parametrize(("saved", "others"), [("saved", {"saved.yaml"}), ("policies.d", set())])
 def test_the_new_files_replace_the_policy_directory_and_secrets_are_not_sent(
     diff, daemon, folder, saved, others

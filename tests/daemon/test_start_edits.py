@@ -115,9 +115,46 @@ def test_an_old_slip_excuses_its_renamed_file_but_no_copy(site):
     assert site.start() == ""
     (site.policies / "tv.yaml").rename(site.policies / "television.yaml")
     assert site.start() == ""
+    site.write(pc=short("10.0.0.6"))
+    assert site.start() == ""
     site.write(pc="clients: [10.0.0.6]\nallow: [ads.txt]\n")
     assert site.start().startswith(f"{site.policies}/pc.yaml")
     assert site.restricts("10.0.0.5")
+
+
+def test_a_new_file_with_a_flaw_applies_beside_a_refused_edit(site):
+    site.write(tv=short("10.0.0.5"), pc=short("10.0.0.6"))
+    site.start()
+    site.write(
+        tv=short("0.0.0.0"), pc=short("10.0.0.6", "10.0.0.7"), new=short("10.0.0.8") + "deny: [ads.txt]"
+    )
+    for _ in range(2):
+        (error,) = site.start().splitlines()
+        assert error.startswith(f"{site.policies}/tv.yaml")
+        assert all(site.restricts(f"10.0.0.{last}") for last in (5, 6, 7, 8))
+
+
+def test_a_renamed_file_that_has_gained_a_flaw_keeps_its_former_version(site):
+    site.write(tv=short("10.0.0.5"))
+    site.start()
+    (site.policies / "tv.yaml").unlink()
+    site.write(television=short("0.0.0.5"))
+    for _ in range(2):
+        assert "television.yaml" in site.start()
+        assert site.restricts("10.0.0.5")
+
+
+def test_a_start_refuses_the_edit_that_breaks_a_denial_in_another_file(site):
+    head = "clients: [10.0.0.5]\nset: ['4#inet#mine#allowed']\n"
+    site.write(
+        mail="clients: [10.0.0.5]\ndeny: ['0.0.0.0/0:25']", tv=head + "allow: []", pc=short("10.0.0.6")
+    )
+    site.start()
+    site.write(tv=head + "allow: [a.test]", pc=short("10.0.0.6", "10.0.0.7"))
+    for _ in range(2):
+        assert site.start().startswith(f"{site.policies}/mail.yaml")
+        assert site.restricts("10.0.0.7")
+        assert not site.loaded.files[f"{site.policies}/tv.yaml"].content.statements[0].grants
 
 
 @pytest.mark.parametrize("copy", ["camera", "zebra"])

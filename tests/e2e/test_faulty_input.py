@@ -113,10 +113,10 @@ def test_an_empty_selector_is_an_error_where_the_host_is_the_only_client(site):
     write(site, {"endpoints.yaml": None, "policy.yaml": FOR_ALL})
     assert command(site, "check").returncode == 0
     site.amend(listen=["127.0.0.1:53"])
-    refusals = [command(site, word) for word in ("check", "run")]
-    assert [refused.returncode for refused in refusals] == [3, 3]
+    refused = command(site, "check")
+    assert refused.returncode == 3
 
-    printed = " ".join(refusals[0].stderr.split()).split("`")[1]
+    printed = " ".join(refused.stderr.split()).split("`")[1]
     write(site, {"policy.yaml": FOR_ALL.replace("endpointSelector: {}", printed)})
     site.start()
     assert [ask(site.router, f"n{number}.open.test", "127.0.0.1") for number in (0, 1)] == [

@@ -77,7 +77,7 @@ async def test_random_policies_are_enforced_or_refused_by_check(router, shape):
     await router.publish(statements(*texts))
     await router.assert_bystander_is_served()
     manager, force = router.proxy.manager, router.proxy.rules.force
-    refused = bool(list(capacity.problems(force.policy, [router.tenant], firewall=True)))
+    refused = bool(capacity.oversized(force.policy, [router.tenant], firewall=True))
     assert list(manager.governor.closed) == ["default/tenant"] * refused
     assert await manager.governor.firewall.check(force) == []
     rules, verdicts = [rule for rules in policies for rule in rules], set()
@@ -100,8 +100,8 @@ async def test_the_ports_of_a_name_are_enforced_or_refused_by_check(router, is_b
     await router.publish(
         allowing(*(f"www.test:{first}-{min(first + MAX_RANGE - 1, last)}" for first in starts))
     )
-    problems = capacity.problems(router.proxy.rules.force.policy, [router.tenant], firewall=True)
-    assert len(list(problems)) == is_beyond
+    problems = capacity.oversized(router.proxy.rules.force.policy, [router.tenant], firewall=True)
+    assert len(problems) == is_beyond
     assert await router.resolve("www.test") == ("SERVFAIL" if is_beyond else WWW)
     await router.assert_bystander_is_served()
     if not is_beyond:

@@ -12,7 +12,7 @@ from helpers.router.home import document, native
 
 from dnsproxy import Policies, config
 from dnsproxy._api.endpoints import refuse_conflicts
-from dnsproxy.config import Config, PolicySection
+from dnsproxy.config import PolicySection
 from dnsproxy.errors import DocumentError
 from dnsproxy.explain.entries import homes
 from dnsproxy.rules.arrangement import with_all_sources
@@ -22,7 +22,8 @@ from dnsproxy.rules.loading import load
 from dnsproxy.rules.policy import Policy
 from dnsproxy.sandbox.policy import read_policies, selected_by
 from dnsproxy.sources import folder, host_addresses, saved
-from dnsproxy.sources.files import Loaded, mistakes_of_edit
+from dnsproxy.sources.files import Loaded
+from dnsproxy.sources.mistakes import missed_clients
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text
 
@@ -212,10 +213,8 @@ def test_a_client_keeps_its_learned_policy_when_it_parts_from_the_others(edit):
 
 def errors_of_edit(before, after):
     """Return why a reload refuses to go from some endpoints and their policy to others."""
-    return [
-        each.message
-        for each in mistakes_of_edit(Config(), *(Loaded(*rules, None, ()) for rules in (before, after)))
-    ]
+    versions = (Loaded(*rules, None, ()) for rules in (before, after))
+    return [each.message for each in missed_clients(*versions, lambda alone: alone)]
 
 
 SHARED = {
@@ -377,11 +376,41 @@ def test_exec_refuses_files_that_have_no_client_in_common(tmp_path, clients, is_
 LOOPBACK_ONLY = "listen: ['127.0.0.1:53']"
 
 
+@pytest.fixture
+def ways_to_loopback(tmp_path, monkeypatch):
+    """Return the setting that lets DNAT lead to loopback, and the link of a socket unit. Both are off."""
+    setting, link = tmp_path / "lan0/route_localnet", tmp_path / "dnsproxy.socket"
+    setting.parent.mkdir()
+    setting.write_text("0\n")
+    monkeypatch.setattr(host_addresses, "IPV4_SETTINGS", tmp_path)
+    monkeypatch.setattr(host_addresses, "SOCKET_UNIT_LINKS", [link])
+    return setting, link
+
+
+@pytest.mark.parametrize("way", ["DNAT", "socket unit"])
+def test_clients_may_reach_a_listener_on_loopback(ways_to_loopback, way):
+    files = {
+        "all.yaml": "clients: [0.0.0.0/0]\nallow: [db]",
+        "lan.yaml": "clients: [10.1.0.0/24]\nallow: [db]",
+    }
+    arguments = config.read(LOOPBACK_ONLY, "settings"), load(files.items())[1].statements, []
+    assert [each.file for each in host_addresses.errors(*arguments)] == ["all.yaml"]
+    assert [each.file for each in host_addresses.notes(*arguments)] == ["lan.yaml"]
+
+    setting, link = ways_to_loopback
+    if way == "DNAT":
+        setting.write_text("1\n")
+    else:
+        link.symlink_to("0123456789abcdef")  # The link of an active unit leads to its ID, which is no file.
+    assert [*host_addresses.errors(*arguments), *host_addresses.notes(*arguments)] == []
+
+
+@pytest.mark.usefixtures("ways_to_loopback")
 @pytest.mark.parametrize(
     ("settings", "clients", "is_error"),
     [
         (LOOPBACK_ONLY, "0.0.0.0/0", True),
-        (LOOPBACK_ONLY, f"10.1.0.0/24, '{MAC}'", True),
+        (LOOPBACK_ONLY, f"10.1.0.0/24, '{MAC}'", False),
         (LOOPBACK_ONLY, "host, 0.0.0.0/0", False),
         (LOOPBACK_ONLY + "\nfirewall: {inside: [br0]}", "0.0.0.0/0", False),
         (LOOPBACK_ONLY + "\ndocker: {}", "10.88.0.0/24", False),

@@ -236,9 +236,24 @@ def test_a_deny_list_denies_the_same_names_as_in_the_daemon(tmp_path, line):
     assert view.verdict(names.from_text("other.example")).allowed
 
 
-def test_an_entry_that_can_match_nothing_gets_a_note(tmp_path):
-    (tmp_path / "policy.yaml").write_text("clients: [host]\ndeny: [ads.txt]")
-    options = Options(("true",), deny=("0.0.0.0",), policies=(tmp_path / "policy.yaml",))
+@pytest.mark.parametrize(
+    ("entries", "options"),
+    [
+        ("deny: [ads.txt]", ()),
+        ("allow: [{file: a.list, except: [ads.txt]}]", ()),
+        ("allow: []", ("0.0.0.0",)),
+    ],
+)
+def test_a_denial_that_can_match_nothing_keeps_the_command_from_running(tmp_path, entries, options):
+    (tmp_path / "a.list").write_text("a.example\n")
+    (tmp_path / "policy.yaml").write_text(f"clients: [host]\n{entries}")
+    with pytest.raises(DocumentError, match=r"is the name of a file|write 0\.0\.0\.0/0"):
+        sandbox_policy.load(Options(("true",), deny=options, policies=(tmp_path / "policy.yaml",)))
+
+
+def test_an_allowed_entry_that_can_match_nothing_gets_a_note(tmp_path):
+    (tmp_path / "policy.yaml").write_text("clients: [host]\nallow: [ads.txt]")
+    options = Options(("true",), allow=("::2a",), policies=(tmp_path / "policy.yaml",))
     of_file, of_option = sandbox_policy.load(options)[0].errors
     assert "write {file: ads.txt}" in of_file.message
-    assert "write 0.0.0.0/0" in of_option.message
+    assert "write the whole address" in of_option.message

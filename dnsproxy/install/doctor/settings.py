@@ -10,7 +10,7 @@ from dnsproxy.install.doctor import hooks
 from dnsproxy.sources import inputs
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
     from dnsproxy.config import Config
@@ -30,13 +30,11 @@ class CheckedFiles(NamedTuple):
 
 def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = ()) -> CheckedFiles:
     """Check the settings of a file and their policies, or else `paths`. DocumentError if they do not load."""
+    from dnsproxy.daemon.site import read_site
     from dnsproxy.dyndns import documents
-    from dnsproxy.firewall import capacity
     from dnsproxy.install import service
-    from dnsproxy.linux import host
-    from dnsproxy.rules import unmatched
     from dnsproxy.rules.statements import lists_of
-    from dnsproxy.sources import files, folder, host_addresses, name_checks, set_limits, units
+    from dnsproxy.sources import files, flaws, folder, host_addresses, mistakes, name_checks, units
 
     faults, notes = checked_settings(settings) if settings else ([], [])
     try:
@@ -51,37 +49,22 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
         table, policy = inputs.load(selection.texts, settings)
     except DocumentError as error:
         raise DocumentError(list(dict.fromkeys([*faults, *error.problems]))) from None
-    if settings:
+    unread, skipped = tuple(selection.unread), tuple(selection.notes)
+    loaded = files.Loaded(table, policy, records, notes=(), unread=unread, skipped=skipped)
+    site = read_site(settings) if settings else None
+    faults += (flaw.problem for flaw in flaws.of(site, loaded))
+    faults += units.unknown_users(table)
+    if settings and site:
         faults += unit_faults(settings, table)
         faults += name_checks.uncheckable(settings, table.host, policy)
-        faults += set_limits.unenforced(settings, table, policy).values()
-        loaded = files.Loaded(table, policy, records, notes=())
-        faults += files.meant_for_host(settings, loaded)
-        local = host.read()
-        faults += host_addresses.errors(settings, policy.statements, local)
-        notes += host_addresses.notes(policy.statements, local)
-        if settings.firewall.inside:
-            faults += _upstream_loops(settings, table, policy, local)
-        if files.may_have_mistakes(settings, loaded):
+        notes += host_addresses.notes(settings, policy.statements, site.host_addresses)
+        if mistakes.may_depend_on_former(loaded):
             from dnsproxy.daemon import last_rules  # This import is slow, and most checks do without it.
 
-            faults += files.mistakes_of_edit(settings, last_rules.last_in_force(settings), loaded)
+            faults += mistakes.mistakes_of_edit(site, last_rules.last_in_force(settings), loaded)
         if lists := lists_of(policy.statements):
             faults += service.problems(file, settings, [(path, "") for path in sorted(lists)])
-    faults += unmatched.errors(policy.statements, policy.notes)
-    faults += units.unknown_users(table)
-    faults += capacity.problems(policy, table.endpoints, firewall=not settings or settings.firewall.governs)
     return CheckedFiles(selection.texts, table, policy, list(dict.fromkeys(faults)), notes)
-
-
-def _upstream_loops(
-    settings: Config, table: EndpointTable, policy: Policy, local: Collection[bytes]
-) -> Iterable[Problem]:
-    from dnsproxy.daemon.resolvconf import server_addresses
-    from dnsproxy.sources import upstream_loops
-
-    at_risk = upstream_loops.servers_at_risk(settings, server_addresses(settings, local))
-    return upstream_loops.errors(settings, table, policy, at_risk).values()
 
 
 def checked_settings(settings: Config) -> tuple[list[Problem], list[Problem]]:

@@ -1,0 +1,45 @@
+"""Findings about the flaws of the policies in force (sources/flaws.py)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.errors import Finding
+from dnsproxy.sources import flaws
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from dnsproxy.explain.daemon import Daemon
+
+_SHOWN: Final = 5  # of one kind
+_FIX_FILE: Final = "correct the file, and run `dnsproxy reload`"
+_FIX_POLICY: Final = "correct the policy where it is written; if that is a file, then run `dnsproxy reload`"
+
+
+def site_of(daemon: Daemon) -> flaws.Site:
+    """Return what the daemon knows of this host. It reads no file."""
+    return flaws.Site(daemon.files.config, daemon.endpoints().host_addresses, daemon.plan.force.dns.upstreams)
+
+
+def findings(daemon: Daemon) -> Iterator[Finding]:
+    """Yield a critical finding for each flaw, whichever source its policy has."""
+    # Of the sets `ep.*`, only the kernel can tell whether the user's rules admit by them.
+    judgements = daemon.survey.own_rules.endpoints
+    keys = {key for key, each in judgements.items() if any(spec.ours for spec in each.used_sets)}
+    site = replace(site_of(daemon), read_by_rules=keys)
+    in_force = daemon.files.loaded._replace(endpoints=daemon.endpoints(), policy=daemon.plan.policy)
+
+    counts: Counter[str] = Counter()
+    for flaw in {each.problem: each for each in flaws.of(site, in_force, is_in_force=True)}.values():
+        kind, problem = flaw.identity[0], flaw.problem
+        counts[kind] += 1
+        if counts[kind] > _SHOWN:
+            continue
+        if flaw.subject:
+            yield Finding(flaw.code, "critical", flaw.subject, problem.message, _FIX_POLICY)
+        else:
+            fix = _FIX_FILE if problem.file in in_force.files else _FIX_POLICY
+            yield Finding(flaw.code, "critical", problem.file, str(problem), fix)

@@ -1,0 +1,141 @@
+"""Every way in gives the same verdict on an edit, and a restart does not apply what a reload has refused."""
+
+import asyncio
+import json
+import random
+from ipaddress import ip_address
+
+import pytest
+from helpers.commands.program import free_port, run
+from helpers.router.home import document
+from helpers.variants import exhaustive_after
+
+from dnsproxy import DocumentError, Policies, serve
+from dnsproxy.daemon import last_rules
+from dnsproxy.sources import inputs
+from dnsproxy.wire import names
+
+pytestmark = pytest.mark.network
+
+SET = "4#inet#mine#allowed"
+NAMES = [f"n{number}.test" for number in range(4)]
+MANY_PORTS = [f"big.test:{first}-{first + 255}" for first in range(1, 25_601, 256)]
+
+# Each of these changes the content of a short file so that it has one flaw more.
+FLAWS = {
+    "matches nothing": lambda file: file["deny"].append(f"ads{len(file['deny'])}.txt"),
+    "no machine": lambda file: file["clients"].append("0.0.0.0"),
+    "server names in a set": lambda file: file["allow"].append("tls.test:443/TLS"),
+    "a denied port in a set": lambda file: file["deny"].append("0.0.0.0/0:25"),
+    "too large": lambda file: file["allow"].extend(MANY_PORTS),
+}
+MISTAKES = [*FLAWS, "error page", "mistyped label"]
+
+
+class Files:
+    """The content of a policy folder, which `write` puts on the disk."""
+
+    def __init__(self):
+        self.short = {
+            name: {"clients": [f"10.0.{number}.1"], "set": [SET], "allow": ["a.test"], "deny": ["ads.test"]}
+            for number, name in enumerate(["old.yaml", "tv.yaml", "pc.yaml", "ads.json"])
+        }
+        self.label = "job"
+        self.comments = 0
+
+    def edit_harmlessly(self, rolls):
+        file = self.short[rolls.choice(list(self.short))]
+        file[rolls.choice(["allow", "deny"])].insert(0, rolls.choice(NAMES))
+        self.comments = rolls.randrange(3)  # They move all lines.
+
+    def make(self, mistake, rolls):
+        if mistake == "error page":
+            self.short["ads.json"] = {"error": "rate limit"}
+        elif mistake == "mistyped label":
+            self.label = "jbo"
+        else:
+            FLAWS[mistake](self.short[rolls.choice(["tv.yaml", "pc.yaml", "ads.json"])])
+
+    def write(self, folder):
+        texts = {name: json.dumps(content, indent=1) for name, content in self.short.items()}
+        selector = {"matchLabels": {"app": self.label}}
+        texts["job.yaml"] = document("Endpoint", "job", addresses=["10.0.4.1"])
+        texts["job.yaml"] += document("EgressPolicy", "job", endpointSelector=selector, allow=["a.test"])
+        folder.mkdir(exist_ok=True)
+        for name, text in texts.items():
+            (folder / ".new").write_text("#\n" * self.comments * name.endswith(".yaml") + text)
+            (folder / ".new").replace(folder / name)
+
+
+def verdicts(loaded):
+    """Return whether each client may ask for each name, and how many names it has."""
+    found = []
+    for number in range(5):
+        view = loaded.policy.view(endpoint := loaded.endpoints.find(ip_address(f"10.0.{number}.1").packed))
+        found += [view.verdict(names.from_text(name)).allowed for name in (*NAMES, "tls.test", "big.test")]
+        found.append([len(each.denials + each.denied_names) for each in loaded.policy.selecting(endpoint)])
+    return found
+
+
+async def restart(settings):
+    loaded, error = await asyncio.to_thread(last_rules.load_at_start, settings)
+    await last_rules.RuleRecorder(settings, loaded).flush()
+    return loaded, error
+
+
+async def applies(change):
+    try:
+        await change
+    except DocumentError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("seed", exhaustive_after(2, list(range(8))))
+async def test_every_way_in_gives_the_same_verdict_on_an_edit(tmp_path, seed):
+    rolls, files, folder = random.Random(seed), Files(), tmp_path / "policies.d"
+    has_old_flaw = seed % 2 == 1
+    if has_old_flaw:  # It was there before the release that looks for it, so it holds up nothing.
+        FLAWS[rolls.choice(["matches nothing", "server names in a set", "too large"])](
+            files.short["old.yaml"]
+        )
+    files.write(folder)
+    common = {"upstream": {"servers": ["127.0.0.1:9"], "mark": 0}, "sets": {"backend": "show"}}
+    path = tmp_path / "dnsproxy.yaml"
+    own = {"state": {"directory": "state"}, "admin": {"socket": "admin.sock"}}
+    path.write_text(json.dumps({"listen": [f"0.0.0.0:{free_port()}"], **common, **own}))
+    settings = inputs.settings(path)
+
+    async def command(*words):
+        return (await asyncio.to_thread(run, *words, "--config", path)).returncode
+
+    embedded = {"listen": [f"0.0.0.0:{free_port()}"], **common}
+    async with serve(path) as daemon, serve(embedded, policies=Policies.from_files(folder)) as program:
+        in_force, error = await restart(settings)
+        assert error is None
+        edits = [*rolls.sample(MISTAKES, len(MISTAKES)), None, None]
+        for mistake in rolls.sample(edits, len(edits)):
+            good = json.dumps(vars(files))
+            if mistake:
+                files.make(mistake, rolls)
+            else:
+                files.edit_harmlessly(rolls)
+
+            files.write(tmp_path / "copy")
+            results = {"diff": await command("diff", tmp_path / "copy") != 3}
+            files.write(folder)
+            is_checked = await command("check") == 0
+            results["reload"] = await applies(daemon.reload())
+            results["set_policies"] = await applies(program.set_policies(Policies.from_files(folder)))
+            loaded, error = await restart(settings)
+            results["start"] = error is None
+            assert results == dict.fromkeys(results, mistake is None), mistake
+            assert is_checked == (mistake is None and not has_old_flaw), mistake
+
+            if mistake is None:
+                in_force = loaded
+                continue
+            assert verdicts(loaded) == verdicts(in_force), mistake
+            # The first restart has stored what it has put in force.
+            assert verdicts((await restart(settings))[0]) == verdicts(in_force), mistake
+            vars(files).update(json.loads(good))
