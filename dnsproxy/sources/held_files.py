@@ -7,17 +7,15 @@ alone cannot free a client. Somebody has to ask for the reload, or remove the fi
     cameras.yaml has lost the policy of `door`      held, so `door` stays restricted
     tv.yaml has a further client                    applied
 
-Holding can free a client too, as when the file has replaced a MAC address. While the daemon runs, the writer
-may not have finished, and `status` asks for the reload. But a start is the last step of most deployments, so
-it *releases* such a file: it applies it as it is. The exception is a file that was cut off within an address,
-and so only seems to have a new client: 10.0.0.5 in place of 10.0.0.55.
+A held file applies to the clients of both its versions (rules/both_versions.py), so a device that has
+replaced another is restricted at once. Holding therefore frees nobody, and a start holds the same files as a
+running daemon.
 """
 
 from __future__ import annotations
 
 import os
-import re
-from itertools import chain, islice
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -32,7 +30,6 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
-    from dnsproxy.rules.parsing import ParsedFile
     from dnsproxy.rules.policy import Policy
     from dnsproxy.sources.files import Beside, Loaded
 
@@ -77,14 +74,31 @@ def suspicions(before: Loaded, after: Loaded) -> list[Suspicion]:
 
 def hold_while_running(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
     """Return the documents after an edit that nobody has confirmed. DocumentError if holding is no help."""
-    result, _ = _hold(config, before, after, remembering(beside), released=set())
+    beside = remembering(beside)
+    held: set[str] = set()
+    problems, result = list(after.not_applied), after
+    known = before.files.keys() | after.files.keys()
+    found = _of_lost_folder(config, before, after) or suspicions(beside(before), beside(after))
+    while found:
+        further: set[str] = set()
+        for problem, files in found:
+            candidate = next((file for file in files if file in known and file not in held), None)
+            if candidate is None:  # For example, a program has supplied the former policies.
+                raise DocumentError(distinct(each.problem for each in found))
+            further.add(candidate)
+            problems.append(problem)
+        held |= further
+        result = with_former_files(config, after, before, held)._replace(
+            not_applied=tuple(distinct(problems))
+        )
+        found = suspicions(beside(before), beside(result))
     return result
 
 
 def hold_at_start(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
-    """Return the same for a start, which holds no file if that frees a client that the file restricts."""
+    """Return the same for a start, which also holds a file in which a policy has missed its clients."""
     beside = remembering(beside)
-    result = _release_harmful(config, before, after, beside)
+    result = hold_while_running(config, before, after, beside)
 
     # A reload would not confirm a mistake, so the user has to read of that, and not of the held file.
     if mistakes := missed_clients(before, after, beside):
@@ -120,37 +134,6 @@ def _is_exception(endpoint: Endpoint, before: Loaded, after: Loaded) -> bool:
     return any(is_enforced(after.policy, owner) for owner in owners if owner)
 
 
-def _release_harmful(config: Config, before: Loaded, after: Loaded, beside: Beside) -> Loaded:
-    """Hold files. If that frees a client, release the files that do so, and begin again."""
-    released: set[str] = set()
-    while True:
-        result, held = _hold(config, before, after, beside, released)
-        if not held:
-            return result
-        # A device with a new address may be restricted only by a policy that another file has lost.
-        completed = with_former_files(config, after, before, held, keeps_edits=True)
-        harms = (_harmful_files(beside(wanted), beside(result), held) for wanted in (after, completed))
-        harmful = {file for files in harms for file in files if not _ends_within_address(file, before, after)}
-        if not harmful:
-            return result
-        released |= harmful
-
-
-def _ends_within_address(name: str, before: Loaded, after: Loaded) -> bool:
-    """Tell whether a file ends in a new client that is only the beginning of one that it has lost."""
-    if name not in before.files or name not in after.files:
-        return False
-    last_word = re.split(r"\s", after.files[name].text)[-1].lower()
-    former, present = _clients_in(before.files[name]), _clients_in(after.files[name])
-    return last_word in present - former and any(lost.startswith(last_word) for lost in former - present)
-
-
-def _clients_in(file: ParsedFile) -> set[str]:
-    of_endpoints = (client for endpoint in file.content.endpoints for client in endpoint.written_clients)
-    short_files = (statement.clients for statement in file.content.statements if statement.clients)
-    return set(map(as_text, chain(of_endpoints, *(clients.machines for clients in short_files))))
-
-
 def remembering(beside: Beside) -> Beside:
     """Return a function that combines each version only once, since that compiles all policies."""
     results: dict[Policy, Loaded] = {}
@@ -161,43 +144,6 @@ def remembering(beside: Beside) -> Beside:
         return results[loaded.policy]
 
     return combined
-
-
-def _hold(
-    config: Config,
-    before: Loaded,
-    after: Loaded,
-    beside: Beside,
-    released: set[str],
-    futile: frozenset[Problem] = frozenset(),
-) -> tuple[Loaded, set[str]]:
-    """Hold files, apart from `released` ones, until no suspicion is left. Return the result and the files.
-
-    If a released file frees a client for which another was held, begin again, with that problem as `futile`.
-    """
-    held: set[str] = set()
-    problems, result = list(after.not_applied), after
-    known = before.files.keys() | after.files.keys()
-    found = _of_lost_folder(config, before, after) or suspicions(beside(before), beside(after))
-    while True:
-        further: set[str] = set()
-        for problem, files in found:
-            candidate = next((file for file in files if file in known and file not in held), None)
-            if files[0] in released or candidate in released or problem in futile:
-                continue
-            if candidate is None:  # For example, a program has supplied the former policies.
-                raise DocumentError(distinct(each.problem for each in found))
-            further.add(candidate)
-            problems.append(problem)
-        if not further:
-            if remaining := {each.problem for each in found}.intersection(problems):
-                return _hold(config, before, after, beside, released, futile | remaining)
-            return result, held
-        held |= further
-        result = with_former_files(config, after, before, held)._replace(
-            not_applied=tuple(distinct(problems))
-        )
-        found = suspicions(beside(before), beside(result))
 
 
 def _of_lost_folder(config: Config, before: Loaded, after: Loaded) -> list[Suspicion]:
@@ -214,16 +160,6 @@ def _of_lost_folder(config: Config, before: Loaded, after: Loaded) -> list[Suspi
 def _is_in_folder(config: Config, name: str) -> bool:
     path = Path(name)
     return path.is_relative_to(config.policy.directory) and path.parent != config.policy.saved
-
-
-def _harmful_files(wanted: Loaded, result: Loaded, held: set[str]) -> set[str]:
-    """Return the `held` files whose former versions free a client that the `wanted` documents restrict."""
-    harmful, homes = set[str](), _homes(result)
-    for endpoint, owner in _freed(wanted, result):
-        if is_enforced(wanted.policy, endpoint):
-            about = [file for file in _files_about(endpoint, owner, wanted, homes) if file in held]
-            harmful.update(about[:1] or held)
-    return harmful
 
 
 def _homes(loaded: Loaded) -> dict[object, str]:

@@ -212,14 +212,23 @@ def test_a_start_restricts_the_device_that_has_replaced_another(home, other):
         (home.policies / "camera.yaml").write_text("kind: [")
     for _ in range(2):
         home.start()
-        assert [home.resolves(each) for each in (TV, NEW, CAMERA)] == [True, False, False]
+        assert [home.resolves(each) for each in (TV, NEW, CAMERA)] == [False, False, False]
         status = home.run("status")
         assert (status.returncode, "camera.yaml" in status.stdout, "tv.yaml" in status.stdout) == (
             1,
             True,
-            False,
+            True,
         )
         home.stop()
+
+
+def test_a_device_that_has_replaced_another_is_restricted_before_the_reload(home):
+    (home.policies / "rest.yaml").write_text(document("Endpoint", "rest", addresses=["127.0.0.0/25"]))
+    home.post("/v1/reload")
+    (home.policies / "tv.yaml").write_text(device("tv", NEW))
+    wait_for(lambda: not home.resolves(NEW), "the new device's restriction")
+    assert not home.resolves(TV)
+    assert (home.run("reload").returncode, home.resolves(TV), home.resolves(NEW)) == (0, True, False)
 
 
 @pytest.mark.parametrize("damage", ["overwritten", "deleted"])

@@ -7,6 +7,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
+import yaml
 from helpers.router.home import document, native
 
 from dnsproxy import config
@@ -51,15 +52,58 @@ def short(*clients):
     return "allow: [a.test]\nclients:\n" + "".join(f"- {client}\n" for client in clients)
 
 
-@pytest.mark.parametrize("form", ["short", "long"])
-def test_a_start_applies_a_replaced_mac_address(site, form):
-    for mac in "02:00:00:00:00:05", "02:00:00:00:00:06":
-        long = document("Endpoint", "tv", macs=[mac]) + native("tv", "a.test")
-        site.write(tv=short(f'"{mac}"') if form == "short" else long)
-        assert site.start() == ""
-        assert is_enforced(
-            site.loaded.policy, site.loaded.endpoints.claims[bytes.fromhex(mac.replace(":", ""))]
-        )
+def long(name, client, *, label="tv"):
+    """Return a device with its policy. Only the Endpoint has the `name`."""
+    endpoint = document("Endpoint", name, **{"macs" if client.count(":") == 5 else "addresses": [client]})
+    return (endpoint.replace(f"app: {name}", "app: tv") + native("tv", "a.test")).replace(
+        "app: tv", f"app: {label}"
+    )
+
+
+def as_list(text):
+    return yaml.safe_dump({"apiVersion": "v1", "kind": "List", "items": list(yaml.safe_load_all(text))})
+
+
+OLD, NEW, OLD_MAC, NEW_MAC = "10.0.0.201", "10.0.0.20", "02:00:00:00:00:05", "02:00:00:00:00:06"
+FREE = document("Endpoint", "spare", addresses=[NEW])
+REPLACEMENTS = {
+    "short": (short(OLD), short(NEW)),
+    "no final newline": (short(OLD).rstrip(), short(NEW).rstrip()),
+    "short, by MAC": (short(f"'{OLD_MAC}'"), short(f"'{NEW_MAC}'")),
+    "long": (long("tv", OLD), long("tv", NEW)),
+    "long, by MAC": (long("tv", OLD_MAC), long("tv", NEW_MAC)),
+    "a Kubernetes list": (as_list(long("tv", OLD)), as_list(long("tv", NEW))),
+    "another name": (long("tv", OLD), long("beamer", NEW)),
+    "another label": (long("tv", OLD), long("tv", NEW, label="beamer")),
+    "another selector": (long("tv", OLD), long("beamer", NEW, label="beamer")),
+    "long to short": (long("tv", OLD), short(NEW)),
+    "short to long": (short(OLD), long("beamer", NEW)),
+    "a device that was free": (long("tv", OLD) + FREE, long("spare", NEW)),
+    "the address of a free one": (long("tv", OLD) + FREE, long("tv", NEW)),
+}
+
+
+@pytest.mark.parametrize(("former", "edited"), REPLACEMENTS.values(), ids=REPLACEMENTS)
+def test_a_held_file_applies_to_the_clients_of_both_its_versions(site, former, edited):
+    def restricted(loaded):
+        if OLD_MAC in former:
+            owners = [
+                loaded.endpoints.claims[bytes.fromhex(mac.replace(":", ""))] for mac in (OLD_MAC, NEW_MAC)
+            ]
+        else:
+            owners = [loaded.endpoints.find(ip_address(address).packed) for address in (OLD, NEW)]
+        return [is_enforced(loaded.policy, owner) for owner in owners]
+
+    site.write(tv=former)
+    assert site.start() == ""
+    site.write(tv=edited)
+    running = site.loaded
+    for _ in range(2):
+        present = load_documents(site.settings, running)
+        running = hold_while_running(site.settings, running, present, lambda alone: alone)
+        assert "tv.yaml: no longer restricts" in site.start()
+        assert restricted(running) == restricted(site.loaded) == [True, True]
+        assert len(running.policy.statements) == len(site.loaded.policy.statements) <= 2
 
 
 def test_a_network_that_is_cut_off_before_its_slash_is_held(site):
@@ -102,12 +146,6 @@ def test_a_typo_in_a_new_file_brings_no_deleted_exception_back(site):
     site.write(new="clients: [10.0.0.9")
     assert "free.yaml" not in site.start()
     assert site.restricts("10.1.0.7")
-
-
-def test_a_start_applies_a_replaced_address_in_a_file_without_a_final_newline(site):
-    for address in "10.0.0.5", "10.0.0.6":
-        site.write(tv=f"clients:\n- {address}\nallow:\n- example.com.au\n- example.com")
-        assert (site.start(), site.restricts(address)) == ("", True)
 
 
 def test_an_old_slip_excuses_its_renamed_file_but_no_copy(site):
