@@ -24,11 +24,20 @@ def core_with(**spec):
         ({"allow": [ENTRY | {"follow": True}]}, {"other"}),
         ({"allow": [ENTRY | {"follow": True}], "set": [ALLOWED]}, {"other"}),
         ({"allow": [ENTRY | {"follow": True}, {"name": "b.test", "set": [ALLOWED]}]}, {"other"}),
-        ({"allow": [ENTRY, "b.test"]}, {"other"}),
+        ({"allow": [ENTRY | {"follow": True}, "b.test"]}, {"other"}),
         ({"allow": [ENTRY], "set": [ALLOWED]}, {"other"}),
         ({"allow": [ENTRY]}, set()),
+        ({"allow": [ENTRY, "b.test"]}, set()),
     ],
-    ids=["logins", "logins and a list", "logins and an entry", "routing", "routing and a list", "admitting"],
+    ids=[
+        "logins",
+        "logins and a list",
+        "logins and an entry",
+        "logins and an entry without a set",
+        "routing and a list",
+        "admitting",
+        "admitting, and an entry without a set",
+    ],
 )
 def test_a_denied_network_stays_only_out_of_the_sets_that_admit(spec, filled):
     core = core_with(deny=["10.0.0.0/8"], **spec)
