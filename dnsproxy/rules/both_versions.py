@@ -195,7 +195,7 @@ def _as_written(clients: Clients) -> dict[str, None]:
 
 
 def _renamed(piece: _Piece) -> dict[str, Any]:
-    """Return a policy under a name that depends on its selectors, so that a later hold adds no second copy."""
+    """Return a policy under a name made from its selectors, so that a later hold adds no second copy."""
     value: dict[str, Any] = piece.document.value
     suffix = blake2b(_selectors(piece).encode(), digest_size=3).hexdigest()
     return value | {"metadata": value["metadata"] | {"name": f"{value['metadata']['name']}-held-{suffix}"}}

@@ -21,6 +21,7 @@ import re
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.firewall import capacity
@@ -156,7 +157,8 @@ def _beyond_sets(case: _Case) -> Iterator[Flaw]:
     errors = set_limits.unenforced(case.site.config, table, policy, read_by_rules=case.site.read_by_rules)
     for rule, problem in errors.items():
         # The message names another entry, which may change while the flaw stays.
-        yield Flaw(problem, ("beyond the sets", rule.text))
+        # A list stands for its lines, so that its next version is not refused for a flaw that it has already.
+        yield Flaw(problem, ("beyond the sets", PurePath(rule.file).name if rule.is_listed else rule.text))
 
 
 def _host_by_address(case: _Case) -> Iterator[Flaw]:

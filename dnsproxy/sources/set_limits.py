@@ -3,7 +3,8 @@
 There, the user's rules admit all that is in the sets. An element is a whole address, or an address with one
 port. So `example.com:443/TLS` would open every site of its address, and `example.com` would open port 22
 beside `deny: ["0.0.0.0/0:22"]`. Both are errors. The second is only a note if nothing shows that rules use
-the sets, since a daemon may just filter names.
+the sets, since a daemon may just filter names. It is also an error if another endpoint can put a denied
+network into a shared set (shared_denials.py).
 
 flaws.py says what becomes of a policy with such an error.
 """
@@ -19,6 +20,7 @@ from dnsproxy.namemanager.elements import TWIN_SUFFIX
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.listed import parts
 from dnsproxy.rules.own_sets import admitting_sets
+from dnsproxy.sources import shared_denials
 from dnsproxy.sources.inputs import governs
 from dnsproxy.sources.name_checks import is_sidecar
 
@@ -59,8 +61,10 @@ def unenforced(
 
     `read_by_rules` are the keys of the endpoints whose sets a rule in the kernel is known to use.
     """
-    errors: dict[Rule, Problem] = {}
-    for endpoint in _outside_firewall(config, table, policy, read_by_rules):
+    outside = _outside_firewall(config, table, policy, read_by_rules)
+    leaks = shared_denials.leaks(config, table, policy, outside)
+    errors = {leak.denial: _at(leak.denial, _about_leak(leak)) for leak in leaks}
+    for endpoint in outside:
         # Without a named set, such an entry opens nothing. name_checks.py reports that for a sidecar.
         checked = (grant.rule for grant in _grants(policy, endpoint) if grant.check and grant.sets)
         errors |= {rule: _at(rule, _UNCHECKED) for rule in checked}
@@ -115,6 +119,14 @@ def _about_denied_ports(opener: Grant) -> str:
     return (
         f"a set cannot hold all ports but these, so {opener.rule.text} in {opener.rule.place} would open "
         f"them: {remedy}, deny the whole network, or move this denial into your firewall rules"
+    )
+
+
+def _about_leak(leak: shared_denials.Leak) -> str:
+    return (
+        f"a lookup of {leak.filler.key} can open this through the shared set {leak.set_name}: deny it to all "
+        "who fill that set, give this policy's clients sets of their own, or move this denial into your "
+        "firewall rules"
     )
 
 

@@ -27,6 +27,7 @@ FLAWS = {
     "no machine": lambda file: file["clients"].append("0.0.0.0"),
     "server names in a set": lambda file: file["allow"].append("tls.test:443/TLS"),
     "a denied port in a set": lambda file: file["deny"].append("0.0.0.0/0:25"),
+    "a denial beside a shared set": lambda file: file["deny"].append("20.1.0.0/16"),
     "too large": lambda file: file["allow"].extend(MANY_PORTS),
 }
 MISTAKES = [*FLAWS, "error page", "mistyped label"]

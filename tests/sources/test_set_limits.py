@@ -3,7 +3,8 @@
 import pytest
 
 from dnsproxy import config
-from dnsproxy.sources import inputs, set_limits
+from dnsproxy.sources import flaws, inputs, set_limits
+from dnsproxy.sources.files import Loaded
 
 DENY_MAIL = "allow: [a.example.com]\ndeny: ['0.0.0.0/0:25']"
 
@@ -39,3 +40,59 @@ def test_the_twins_of_init_sets_are_switched_on_only_by_that_command(table, offe
     (note,) = set_limits.notes(*loaded(f"allow: [a.example.com:443]\nset: ['4#inet#{table}#allowed4']"))
     assert "`dnsproxy init sets --now`" in note.message
     assert ("with_ports" in note.message) == offers_setting
+
+
+SHARED = "4#inet#mine#allowed"
+TWINS = f"sets: {{with_ports: ['{SHARED}']}}"
+NAS = "{name: nas.example.com, cidrs: [10.9.0.0/24]}"
+
+
+def sharing(denied, other, settings="", **more):
+    """Return a site and its files: a television with a denial, and a PC that names the same set."""
+    settings = config.read(f"listen: ['0.0.0.0:53']\n{settings}", "settings.yaml")
+    files = {
+        "tv": f"clients: [10.1.0.5]\nset: '{SHARED}'\nallow: [tv.example.com:443]\ndeny: ['{denied}']",
+        "pc": f"clients: [10.1.0.6]\nset: '{SHARED}'\n{other}",
+    }
+    texts = [(f"{name}.yaml", text) for name, text in (files | more).items()]
+    return flaws.Site(settings, (), ()), Loaded(*inputs.load(texts, settings), None, ())
+
+
+@pytest.mark.parametrize(
+    ("denied", "other", "settings", "is_flaw"),
+    [
+        ("20.1.0.0/16", "allow: [pc.example.com]", "", True),
+        ("20.1.0.0/16", "allow: [pc.example.com]", "firewall: {inside: [br0]}", False),
+        ("20.1.0.0/16", "allow: []", "", False),
+        ("20.1.0.0/16", "allow: [pc.example.com]\ndeny: [20.1.0.0/17, 20.1.128.0/17]", "", False),
+        ("20.1.0.0/16", "allow: [pc.example.com]\ndeny: [20.1.0.0/17]", "", True),
+        ("20.1.0.0/16", "allow: [pc.example.com]\nmode: sets", "", True),
+        ("2a00::/16", "allow: [pc.example.com]", "", False),  # The set is for IPv4.
+        ("10.0.0.0/8", "allow: [pc.example.com]", "", False),
+        ("10.0.0.0/8", "allow: [pc.example.com]", "policy: {private: [10.9.0.0/24]}", True),
+        ("10.0.0.0/8", "allow: [nas.lan]", "", True),
+        ("10.0.0.0/8", f"allow: [{NAS}]", "", True),
+        ("10.8.0.0/16", f"allow: [{NAS}]", "", False),
+        ("0.0.0.0/0:25", "allow: [pc.example.com:443]", TWINS, False),
+        ("0.0.0.0/0:25", "allow: [pc.example.com:25]", TWINS, True),
+        ("0.0.0.0/0:25", "allow: [pc.example.com]", TWINS, True),
+        ("0.0.0.0/0:25", "allow: [pc.example.com:25]\ndeny: ['0.0.0.0/0:20-30']", TWINS, False),
+    ],
+)
+def test_a_denial_is_flawed_if_another_client_can_put_its_network_into_the_set(
+    denied, other, settings, is_flaw
+):
+    found = [flaw.problem for flaw in flaws.of(*sharing(denied, other, settings))]
+    assert [(each.file, each.path) for each in found] == [("tv.yaml", "deny[0]")] * is_flaw
+    assert all(
+        f"a lookup of default/pc can open this through the shared set {SHARED}" in str(each) for each in found
+    )
+
+
+def test_the_flaw_belongs_to_the_denial_so_further_names_and_clients_add_none():
+    site, sound = sharing("20.1.0.0/16", "allow: []")
+    _, flawed = sharing("20.1.0.0/16", "allow: [a.example.com]")
+    laptop = f"clients: [10.1.0.4]\nset: '{SHARED}'\nallow: [c.example.com]"
+    _, grown = sharing("20.1.0.0/16", "allow: [b.example.com, a.example.com]", laptop=laptop)
+    assert [error.file for error in flaws.added(site, sound, flawed)] == ["tv.yaml"]
+    assert flaws.added(site, flawed, grown) == []

@@ -1,0 +1,169 @@
+"""Finds the denials that the lookups of another endpoint can open through a shared set.
+
+Under the user's rules, a denial only keeps addresses out of the sets when its own endpoint looks them up:
+
+    tv.yaml    set: allowed4, deny: [20.1.0.0/16]
+    pc.yaml    set: allowed4, allow: [example.com]
+
+If example.com leads to 20.1.0.7, a lookup of the PC puts that into the set, and the television can connect.
+Any name can lead to any public address, so the names do not matter. A private address enters a set only
+through `cidrs`, a local name or `policy.private`. All that an endpoint can put into a set is its *inflow*.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from itertools import chain, product
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dnsproxy.namemanager.elements import named_set
+from dnsproxy.rules.listed import parts
+from dnsproxy.rules.own_sets import admitting_sets
+from dnsproxy.rules.ports import by_protocol, without
+from dnsproxy.sources.inputs import governs
+from dnsproxy.util import spans
+from dnsproxy.wire.addresses import NON_PUBLIC
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from dnsproxy.config import Config
+    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
+    from dnsproxy.rules.fields import PortRange
+    from dnsproxy.rules.grants import Grant
+    from dnsproxy.rules.peers import Access, Peers, Rule
+    from dnsproxy.rules.policy import Policy
+    from dnsproxy.util.spans import Spans
+    from dnsproxy.wire.addresses import Network
+
+_ALL: Final[dict[int, Spans]] = {4: ((0, 2**32 - 1),), 6: ((0, 2**128 - 1),)}
+
+
+class Leak(NamedTuple):
+    """A denial, with an endpoint whose lookups can put its addresses into a set."""
+
+    denial: Rule
+    filler: Endpoint
+    set_name: str
+
+
+class _Opening(NamedTuple):
+    """Some ports of the addresses of one IP version in one set."""
+
+    set_name: str
+    version: int
+    ports: tuple[PortRange, ...]
+
+
+def leaks(
+    config: Config, table: EndpointTable, policy: Policy, outside: Iterable[Endpoint]
+) -> Iterator[Leak]:
+    """Yield the leaks in the denials of some endpoints that are `outside` our firewall."""
+    inflows = _Inflows(config, table, policy)
+    for endpoint in outside:
+        denials = policy.connections(endpoint).denied_in_sets
+        set_names = admitting_sets(policy, endpoint) if denials else ()
+        for denial, name, version in product(denials, set_names, (4, 6)):
+            if named_set(config.sets.table, name, version) is not None:
+                yield from _leaks_of(denial, endpoint, _Opening(name, version, denial.ports), inflows)
+
+
+def _leaks_of(denial: Access, endpoint: Endpoint, opening: _Opening, inflows: _Inflows) -> Iterator[Leak]:
+    by_filler, of_all = inflows.of(opening)
+    if not _overlap(_addresses(denial.peers, opening.version), of_all):
+        return
+    blamed = set()  # One line of a list stands for all.
+    for part in denial.parts or (denial,):
+        entry, denied = (part.rule.policy, part.rule.path), _addresses(part.peers, opening.version)
+        if entry in blamed or not _overlap(denied, of_all):
+            continue
+        others = (
+            each for each, inflow in by_filler.items() if each is not endpoint and _overlap(denied, inflow)
+        )
+        if filler := next(others, None):
+            blamed.add(entry)
+            yield Leak(part.rule, filler, opening.set_name)
+
+
+class _Inflows:
+    """Computes each inflow once, since many endpoints may share a set and each have a denial."""
+
+    def __init__(self, config: Config, table: EndpointTable, policy: Policy) -> None:
+        self._config, self._table, self._policy = config, table, policy
+        self._known: dict[_Opening, tuple[dict[Endpoint, Spans], Spans]] = {}
+
+    def of(self, opening: _Opening) -> tuple[dict[Endpoint, Spans], Spans]:
+        """Return the inflow of each endpoint that fills a set, and that of all together."""
+        if opening not in self._known:
+            fillers = (
+                each for each in self._examples if opening.set_name in self._policy.selection(each).sets
+            )
+            by_filler = {each: self._inflow(each, opening) for each in fillers}
+            self._known[opening] = by_filler, spans.union(chain.from_iterable(by_filler.values()))
+        return self._known[opening]
+
+    @cached_property
+    def _examples(self) -> list[Endpoint]:
+        """One endpoint for all that have the same policies, and are on the same side of our firewall."""
+        firewall, selection = self._config.firewall, self._policy.selection
+        return list(
+            {(selection(each), governs(firewall, each)): each for each in self._table.endpoints}.values()
+        )
+
+    def _inflow(self, endpoint: Endpoint, opening: _Opening) -> Spans:
+        # Entries with the same `cidrs` reach the same addresses.
+        kinds = {
+            (grant.cidrs, grant.only_sets)
+            for statement in self._policy.selection(endpoint).statements
+            for _, grant in parts(statement.grants)
+            if self._opens(grant, opening)
+        }
+        kept_out = self._kept_out(endpoint, opening)
+        inflow: list[spans.Span] = []
+        for cidrs, only_sets in kinds:
+            private = _spans((*cidrs, *self._config.policy.private), opening.version)
+            reached = spans.union((*_PUBLIC[opening.version], *private))
+            # No denial applies to the entries of a policy with `mode: sets`.
+            inflow += reached if only_sets else spans.subtract(reached, kept_out)
+        return spans.union(inflow)
+
+    def _opens(self, grant: Grant, opening: _Opening) -> bool:
+        if opening.set_name not in grant.sets:
+            return False
+        if grant.ports is None or grant.only_sets or opening.set_name not in self._config.sets.with_ports:
+            return True  # The element is a whole address.
+        return len(without(grant.ports, by_protocol(opening.ports))) < len(grant.ports)
+
+    def _kept_out(self, endpoint: Endpoint, opening: _Opening) -> Spans:
+        """Return the addresses for which an endpoint's own denials keep these ports out of the set."""
+        # Our firewall refuses the denials of its endpoints itself, and leaves their sets complete.
+        if governs(self._config.firewall, endpoint):
+            return ()
+        denials = self._policy.connections(endpoint).denied_in_sets
+        if not denials or opening.set_name not in admitting_sets(self._policy, endpoint):
+            return ()
+        covering = (each for each in denials if each.every_port or _has_ports(each, opening.ports))
+        return spans.union(chain.from_iterable(_addresses(each.peers, opening.version) for each in covering))
+
+
+def _has_ports(denial: Access, wanted: Iterable[PortRange]) -> bool:
+    def denied(protocol: int) -> Spans:
+        return spans.union((each.first, each.last) for each in denial.ports if each.protocol == protocol)
+
+    return not any(spans.subtract(((each.first, each.last),), denied(each.protocol)) for each in wanted)
+
+
+def _addresses(peers: Peers, version: int) -> Spans:
+    is_everybody = peers.anyone or "world" in peers.entities or f"world-ipv{version}" in peers.entities
+    return _ALL[version] if is_everybody else peers.addresses(version)
+
+
+def _overlap(some: Spans, others: Spans) -> bool:
+    return spans.subtract(some, others) != some
+
+
+def _spans(networks: Iterable[Network], version: int) -> Spans:
+    return spans.address_spans(((network, ()) for network in networks), version)
+
+
+_PUBLIC: Final = {version: spans.subtract(_ALL[version], _spans(NON_PUBLIC, version)) for version in _ALL}
