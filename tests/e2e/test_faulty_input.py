@@ -115,6 +115,10 @@ def test_an_empty_selector_is_an_error_where_the_host_is_the_only_client(site):
     site.amend(listen=["127.0.0.1:53"])
     refused = command(site, "check")
     assert refused.returncode == 3
+    site.start()  # The file has no former version, and a host without a daemon would have no DNS.
+    assert "an empty selector" in " ".join(command(site, "status").stdout.split())
+    assert command(site, "status").returncode == 1
+    site.stop()
 
     printed = " ".join(refused.stderr.split()).split("`")[1]
     write(site, {"policy.yaml": FOR_ALL.replace("endpointSelector: {}", printed)})

@@ -19,7 +19,8 @@ from dnsproxy.rules.default_sets import default_sets
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.whereabouts import Link
 from dnsproxy.sources import machines, shared_macs, sightings
-from dnsproxy.sources.files import load_documents, mistakes_of_edit
+from dnsproxy.sources.files import load_documents
+from dnsproxy.sources.mistakes import missed_clients
 from dnsproxy.wire import names
 
 TV, PC = "02:00:00:00:00:05", "02:00:00:00:00:06"
@@ -278,7 +279,7 @@ def test_a_machine_with_only_the_denials_of_a_learned_policy_holds_up_no_reload(
     learned = document("EgressPolicy", "learned", endpointSelector=selector, allow=[A], deny=[C])
     edit(router, office=short("10.1.0.0/29", allow=[]), learned=learned, tv=short(TV, allow=[B]))
     in_force = router.rules.beside_others(load_documents(router.settings))
-    assert not mistakes_of_edit(router.settings, in_force, in_force)
+    assert not missed_clients(in_force, in_force, lambda alone: alone)
 
 
 # -- names

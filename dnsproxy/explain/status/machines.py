@@ -7,9 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import Finding
 from dnsproxy.explain.check import partial_files
-from dnsproxy.rules import unmatched
 from dnsproxy.rules.compiled import version_of
-from dnsproxy.sources import host_addresses, upstream_loops
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
@@ -22,14 +20,7 @@ _SHOWN: Final = 5
 
 def findings(daemon: Daemon) -> Iterator[Finding]:
     """Yield all findings about the clients of files."""
-    statements, table = daemon.files.loaded.policy.statements, daemon.endpoints()
-    for error in islice(host_addresses.errors(daemon.settings, statements, table.host_addresses), _SHOWN):
-        fix = "correct the file, and run `dnsproxy reload`"
-        yield Finding(unmatched.NO_CLIENT, "critical", error.file, str(error), fix)
-    at_risk = upstream_loops.servers_at_risk(daemon.settings, daemon.plan.force.dns.upstreams)
-    for server, error in upstream_loops.errors(daemon.settings, table, daemon.plan.policy, at_risk).items():
-        fix = "correct the policy, and run `dnsproxy reload`"
-        yield Finding("upstream-restricted", "critical", to_text(server), error.message, fix)
+    table = daemon.endpoints()
     for part, message in islice(partial_files.parts(table), _SHOWN):
         yield Finding("listed-in-part", "note", part.key, message, partial_files.ADVICE)
     if not daemon.settings.firewall.inside:  # Otherwise the state of the firewall has these gaps.
