@@ -21,6 +21,7 @@ from dnsproxy.sources.files import with_former_files
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
+    from dnsproxy.rules.clients import Client
     from dnsproxy.rules.parsing import ParsedFile
     from dnsproxy.sources.files import Loaded
 
@@ -72,8 +73,11 @@ def _renamed(before: Loaded, after: Loaded, vanished: Collection[str]) -> set[st
 
 def _subjects(file: ParsedFile) -> set[object]:
     """Return the real clients that a file lists, and the names of the policies that it has for others."""
-    clients = [client for endpoint in file.content.endpoints for client in endpoint.written_clients]
-    subjects: set[object] = {each.key for each in file.content.endpoints}
+    clients: list[Client] = []
+    subjects: set[object] = set()
+    for endpoint in file.content.endpoints:
+        clients += endpoint.written_clients
+        subjects.add(endpoint.key)
     for statement in file.content.statements:
         if statement.clients is None:
             subjects.add(statement.title)

@@ -51,7 +51,10 @@ def with_new_clients(
     `free` are the keys of the former Endpoints that no policy selects.
     """
     merger = _Merger(server_names)
-    wanted = {claim for name in held if name in edited for claim in edited[name].content.claims()}
+    wanted: set[object] = set()
+    for name in edited.keys() & held:
+        wanted |= edited[name].content.claims()
+
     for name, file in files.items():
         if name not in held:
             merger.taken |= file.content.claims()
@@ -68,7 +71,7 @@ def with_new_clients(
 
     result = {name: file for name, file in files.items() if name not in held}
     for name, pieces in merger.by_file.items():
-        result[name] = of_parts(name, [each.document for each in pieces], [each.content for each in pieces])
+        result[name] = of_parts(name, [(piece.document, piece.content) for piece in pieces])
     return {name: result[name] for name in (*files, *result) if name in result}
 
 
@@ -119,8 +122,9 @@ class _Merger:
         former_clients, edited_clients = _clients(former), _clients(edited)
         if former_clients and edited_clients:
             written = _as_written(former_clients)
-            if new := [client for client in _as_written(edited_clients) if client not in written]:
-                self._rewrite(former, former.document.value | {"clients": [*written, *new]})
+            both = written | _as_written(edited_clients)
+            if both != written:
+                self._rewrite(former, former.document.value | {"clients": list(both)})
         elif edited_clients:
             # A policy in short form has the name of its file, so the former one has to give that up.
             self._rewrite(former, _renamed(former))
@@ -163,12 +167,11 @@ class _Member:
 
 def _members(endpoint: Endpoint) -> list[_Member]:
     prefixes = () if endpoint.is_local else endpoint.prefixes  # Those of units and users are made up.
-    return [
-        *(_Member("addresses", as_text(prefix), prefix) for prefix in prefixes),
-        *(_Member("macs", as_text(mac), mac) for mac in endpoint.macs),
-        *(_Member("units", unit, UNIT + unit) for unit in endpoint.units),
-        *(_Member("users", user.name, user.uid) for user in endpoint.users if user.uid is not None),
-    ]
+    members = [_Member("addresses", as_text(prefix), prefix) for prefix in prefixes]
+    members += (_Member("macs", as_text(mac), mac) for mac in endpoint.macs)
+    members += (_Member("units", unit, UNIT + unit) for unit in endpoint.units)
+    members += (_Member("users", user.name, user.uid) for user in endpoint.users if user.uid is not None)
+    return members
 
 
 def _with_members(piece: _Piece, members: list[_Member]) -> dict[str, Any]:

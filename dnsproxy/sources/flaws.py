@@ -21,6 +21,7 @@ import re
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import chain
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -101,8 +102,9 @@ def added(site: Site, before: Loaded, after: Loaded) -> list[Problem]:
     }
     present = [flaw for flaw in _find(_Case(site, after, unchanged)) if not flaw.is_dormant]
     known = _find(_Case(site, before, unchanged)) if present else []
-    surplus = Counter(flaw.identity for flaw in present) - Counter(flaw.identity for flaw in known)
-    new = [flaw for flaw in present if flaw.identity in surplus]
+    surplus = Counter(flaw.identity for flaw in present)
+    surplus.subtract(flaw.identity for flaw in known)
+    new = [flaw for flaw in present if surplus[flaw.identity] > 0]
 
     # If several files have the same flaw, those that had it before are not to blame.
     known_places = {(flaw.identity, flaw.problem.file) for flaw in known}
@@ -111,7 +113,7 @@ def added(site: Site, before: Loaded, after: Loaded) -> list[Problem]:
 
 
 def _find(case: _Case) -> list[Flaw]:
-    return [flaw for check in _CHECKS for flaw in check(case)]
+    return list(chain.from_iterable(check(case) for check in _CHECKS))
 
 
 def _matching_nothing(case: _Case) -> Iterator[Flaw]:
@@ -144,7 +146,7 @@ def _selections(loaded: Loaded, *, with_unused: bool = True) -> dict[Selection, 
         policy.selection(endpoint): endpoint.key for endpoint in loaded.endpoints.endpoints
     }
     if with_unused:
-        in_use = {statement for selection in selections for statement in selection.statements}
+        in_use = set(chain.from_iterable(selection.statements for selection in selections))
         unused = (statement for statement in policy.statements if statement not in in_use)
         selections |= {Selection.of((statement,), policy.enforcement): None for statement in unused}
     return selections

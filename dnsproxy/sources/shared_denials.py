@@ -112,12 +112,12 @@ class _Inflows:
 
     def _inflow(self, endpoint: Endpoint, opening: _Opening) -> Spans:
         # Entries with the same `cidrs` reach the same addresses.
-        kinds = {
-            (grant.cidrs, grant.only_sets)
-            for statement in self._policy.selection(endpoint).statements
-            for _, grant in parts(statement.grants)
-            if self._opens(grant, opening)
-        }
+        kinds: set[tuple[tuple[Network, ...], bool]] = set()
+        for statement in self._policy.selection(endpoint).statements:
+            for _, grant in parts(statement.grants):
+                if self._opens(grant, opening):
+                    kinds.add((grant.cidrs, grant.only_sets))
+
         kept_out = self._kept_out(endpoint, opening)
         inflow: list[spans.Span] = []
         for cidrs, only_sets in kinds:
