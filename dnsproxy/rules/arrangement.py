@@ -128,10 +128,11 @@ def _arrange(
     """Return some endpoints as the short files leave them, and the further endpoints that these need."""
     directory = directory_of(endpoints, stated)
     made: list[Endpoint] = []
-    named: frozenset[Client] = frozenset()
+    named: Mapping[Client, frozenset[str]] = {}
     if directory is not None:
-        replacements, made = _endpoints_of(directory, _relevant_part(directory, whereabouts))
-        endpoints, named = _replaced(endpoints, replacements), directory.named_machines
+        relevant = _relevant_part(directory, whereabouts)
+        replacements, made = _endpoints_of(directory, relevant)
+        endpoints, named = _replaced(endpoints, replacements), directory.named_clients(relevant)
     replacements, singled = single_out([*endpoints, *made], machines, named)
     return _replaced(endpoints, replacements), [*_replaced(made, replacements), *singled]
 

@@ -84,13 +84,13 @@ def can_single_out(machine: Client, origin: Endpoint) -> bool:
 
 
 def single_out(
-    endpoints: Sequence[Endpoint], granted: frozenset[Client], named: frozenset[Client]
+    endpoints: Sequence[Endpoint], granted: frozenset[Client], named: Mapping[Client, frozenset[str]]
 ) -> tuple[dict[Endpoint, Endpoint], list[Endpoint]]:
     """Return a replacement for each endpoint that changes, and the endpoints of some machines.
 
-    Grants are for the `granted` ones, and policies select the `named` ones.
+    Grants are for the `granted` ones, and policies select each of the `named` ones by some values.
     """
-    if not (machines := granted | named):
+    if not (machines := granted.union(named)):
         return {}, []
     owners = {client: each for each in reversed(endpoints) for client in (*each.prefixes, *each.macs)}
     lengths = prefix_lengths(owners)
@@ -107,23 +107,29 @@ def single_out(
         if origin.is_host or origin.is_local or origin.managed:
             continue
         if is_one_machine(origin):
-            if selected := [machine for machine in own if machine in named]:
-                replacements[origin] = _shared((origin, "whole", *selected), _selected_as(origin, selected))
+            if values := frozenset(value for machine in own for value in named.get(machine, ())):
+                replacements[origin] = _shared((origin, "whole", values), _selected_as(origin, values))
         elif not macs_of_document(origin):
-            made += [endpoint_for(machine, origin, taken) for machine in own]
+            made += [endpoint_for(machine, origin, taken, named.get(machine, ())) for machine in own]
             if listed := tuple(machine for machine in own if machine in origin.claims):
                 replacements[origin] = _shared((origin, "without", *listed), _without(origin, listed))
     return replacements, made
 
 
-def endpoint_for(machine: Client, origin: Endpoint, taken: Container[str] = ()) -> Endpoint:
-    """Return the endpoint of a machine that is singled out. `taken` are the names of the others."""
+def endpoint_for(
+    machine: Client, origin: Endpoint, taken: Container[str] = (), further_values: Iterable[str] = ()
+) -> Endpoint:
+    """Return the endpoint of a machine that is singled out. `taken` are the names of the others.
+
+    Policies select it by its own value of `reserved:client`, and by the `further_values`.
+    """
+    values = frozenset([machine_value(machine), *further_values])
     wanted = "machine-" + as_text(machine).replace(".", "-").replace(":", "-").rstrip("-")
     name, numbers = wanted, count(2)
     while name in taken:
         name = f"{wanted}-{next(numbers)}"
     alone = replace(
-        _selected_as(origin, [machine]),
+        _selected_as(origin, values),
         name=name,
         labels={**origin.labels, CLIENT_LABEL: machine_value(machine)},
         prefixes=() if isinstance(machine, bytes) else (machine,),
@@ -134,12 +140,11 @@ def endpoint_for(machine: Client, origin: Endpoint, taken: Container[str] = ()) 
         machine=machine,
         origin=origin.key,
     )
-    return _shared((origin, name, machine), alone)
+    return _shared((origin, name, machine, values), alone)
 
 
-def _selected_as(endpoint: Endpoint, machines: Iterable[Client]) -> Endpoint:
-    """Return an endpoint that the policies for some machines select too."""
-    values = frozenset(map(machine_value, machines))
+def _selected_as(endpoint: Endpoint, values: frozenset[str]) -> Endpoint:
+    """Return an endpoint that the policies for some values of `reserved:client` select too."""
 
     def extended(surroundings: Surroundings) -> Surroundings:
         return surroundings._replace(client_values=surroundings.client_values | values)

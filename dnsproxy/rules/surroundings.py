@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from dnsproxy.wire.addresses import Network
 
 _EVERYBODY: Final = ip_network("0.0.0.0/0"), ip_network("::/0")
+_ADDRESSES_OF_NAMED_MAC: Final = 4  # Each gets an endpoint, and a machine can take any number of them.
 
 
 class ShortFile(NamedTuple):
@@ -90,10 +91,13 @@ class ClientDirectory:
         shortest_files = _shortest_files(files)
         self.holders: dict[Client, Endpoint | ShortFile] = {**shortest_files, **self._owners}
         self._lengths = prefix_lengths(self.holders)
-        self.macs = frozenset(client for client in self.holders if isinstance(client, bytes))
         self.block_lists = frozenset(file.name for file in files if file.only_denies)
 
         self.named_machines = named_machines(selectors)
+        # These MAC addresses have to be located. A policy may name one that no file lists any more.
+        self.macs = frozenset(
+            each for each in (*self.holders, *self.named_machines) if isinstance(each, bytes)
+        )
         self._selectors: dict[str, list[frozenset[str]]] = {}  # by each of their values
         for selector in selectors:
             for value in selector:
@@ -185,13 +189,28 @@ class ClientDirectory:
         """Return whereabouts that stay equal for as long as every machine has the same surroundings."""
         sightings = set()
         for mac, (link, addresses) in whereabouts.sightings:
-            if mac in self.macs:
+            if mac in self.holders:
                 known = (narrowest(address, self.holders, self._lengths) for address in addresses)
                 of_link = set(enclosing(link.networks, self._lengths))
                 chosen = frozenset(network for network in known if network and network not in of_link)
                 chosen |= addresses & self.named_machines
                 sightings.add((mac, Sighting(link, chosen)))
+            elif mac in self.macs:
+                in_ipv4 = sorted(address for address in addresses if address.version == 4)
+                sightings.add((mac, Sighting(link, frozenset(in_ipv4[:_ADDRESSES_OF_NAMED_MAC]))))
         return replace(whereabouts, sightings=frozenset(sightings))
+
+    def named_clients(self, relevant: Whereabouts) -> dict[Client, frozenset[str]]:
+        """Return the machines that policies name, each with the values by which they select it.
+
+        A MAC address that nobody lists stands for the IPv4 addresses that it has in the `relevant_part`.
+        """
+        values = {machine: frozenset([machine_value(machine)]) for machine in self.named_machines}
+        for mac, sighting in relevant.sightings:
+            if mac not in self.holders:
+                for address in sighting.addresses:
+                    values[address] = values.get(address, frozenset()) | values[mac]
+        return values
 
     def _around_holder(
         self, client: Client, networks: Iterable[Network], *, owners_of: Iterable[Client]

@@ -109,8 +109,12 @@ class Exposure:
     def _add_singled_out(self, machines: Sequence[Endpoint]) -> None:
         """Expose the machines that are singled out by an address, if the other IP version is in use."""
         singled_out = [each for each in machines if each.origin and each.prefixes]
-        listed = {prefix.version for each in machines for prefix in each.prefixes} if singled_out else set()
-        for endpoint in singled_out if len(listed.intersection(self._of_networks)) == 2 else ():
+        if not singled_out:
+            return
+        listed_versions = {prefix.version for each in machines for prefix in each.prefixes}
+        if len(listed_versions.intersection(self._of_networks)) < 2:
+            return
+        for endpoint in singled_out:
             origin = self._table.claims.get(endpoint.origin, endpoint)
             further = self._rules_of(endpoint).beyond(self._rules_of(origin))
             if origin not in self.endpoints and not any(statement.refuses for statement in further):

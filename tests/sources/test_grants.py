@@ -9,6 +9,7 @@ import pytest
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.proxy.events import GrantEvent
+from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.sources.grants import AUDIT, MOST, TimedGrants
 from dnsproxy.wire.names import from_text
 
@@ -172,3 +173,13 @@ async def test_an_audit_outlasts_a_reboot_and_is_stored_where_no_earlier_release
     assert len(json.loads(world.memo["grants"])[2]) == 1
     await rebooted.grants.revoke(audit, "root")
     assert World(world.memo).grants.audits(()) == {}
+
+
+@pytest.mark.parametrize("holders", [b'{"1": "former"}', b"damaged"])
+async def test_the_next_container_of_a_name_gets_no_grant_of_the_former_one(holders):
+    world = World()
+    await world.allow()
+    later = World(world.memo | {"grant-holders": holders})
+    container = Endpoint("default", "ci", {}, (), managed=True, container_id="next")
+    later.grants.follow(EndpointTable([container], built_in_host()))
+    assert later.names() == []

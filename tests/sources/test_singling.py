@@ -69,13 +69,37 @@ def test_each_machine_gets_its_own_name_and_keeps_those_of_its_endpoint(router, 
 
 
 @pytest.mark.parametrize("name", ["*", ""], ids=["every name", "audit"])
-def test_what_frees_an_endpoint_stays_with_the_machines_that_it_had(router, name):
+@pytest.mark.parametrize("cause", ["grant", "save", "ended audit"])
+@pytest.mark.parametrize("is_earlier", [True, False])
+def test_what_frees_an_endpoint_reaches_the_machines_that_only_we_have_parted(
+    router, name, cause, is_earlier
+):
     router.edit(LAN)
-    router.grant("10.1.0.5", "tv.test")
-    give_to_endpoint(router, name)
-    router.grant("10.1.0.20", "pc.test")
+    if not is_earlier:
+        give_to_endpoint(router, name)
+    if cause == "ended audit":
+        router.audit("10.1.0.5")
+        router.run(router.rules.grants.revoke(list(router.rules.grants)[-1], "test"))
+    else:
+        getattr(router, cause)("10.1.0.5", "tv.test")
+    if is_earlier:
+        give_to_endpoint(router, name)
     router.restart()
-    assert who_gets(router, "other.test") == ["pc"]
+    assert router.endpoint_at("10.1.0.5").name == "machine-10-1-0-5"
+    assert who_gets(router, "other.test") == ["tv", "pc"]
+
+
+def policy_for(machine):
+    selector = {"matchLabels": {"reserved:client": f"machine:{machine}"}}
+    return {"own.yaml": document("EgressPolicy", "own", endpointSelector=selector, allow=["own.test"])}
+
+
+@pytest.mark.parametrize("name", ["*", ""], ids=["every name", "audit"])
+def test_what_frees_an_endpoint_leaves_out_a_machine_with_an_enforced_policy_of_its_own(router, name):
+    router.edit(LAN | policy_for("10.1.0.5"))
+    give_to_endpoint(router, name)
+    give_to_endpoint(router, "both.test")
+    assert (who_gets(router, "other.test"), who_gets(router, "both.test")) == (["pc"], ["tv", "pc"])
 
 
 def test_a_machine_returns_a_week_after_its_audit(router):
@@ -219,16 +243,100 @@ def test_an_audit_ends_when_the_other_address_proves_to_be_another_machine(route
     assert not router.resolves_at("fd00:1::20", "other.test")
 
 
-@pytest.mark.parametrize("name", ["*", ""], ids=["every name", "audit"])
-@pytest.mark.parametrize(("memo", "freed"), [("grant-reach", []), ("audited-machines", ["pc"])])
-def test_a_damaged_memo_frees_no_machine_that_was_left_out(router, memo, freed, name):
-    router.edit(LAN)
-    router.save("10.1.0.5", "tv.test")
-    give_to_endpoint(router, "both.test")
-    give_to_endpoint(router, name)
+def restart_with_damaged(router, memo):
     router.memo[memo] = b"damaged"
     with patch.object(router.rules.grants, "store", AsyncMock()):
         router.restart()
-    assert (who_gets(router, "other.test"), who_gets(router, "both.test")) == (freed, ["tv", "pc"])
+
+
+@pytest.mark.parametrize("name", ["other.test", ""], ids=["grant", "audit"])
+@pytest.mark.parametrize("memo", ["grant-clients", "grant-reach", "grant-holders", "audited-machines"])
+@pytest.mark.parametrize("is_by_address", [True, False])
+def test_a_damaged_memo_gives_no_grant_to_the_next_client_of_its_key(router, memo, name, is_by_address):
+    router.edit(in_file("10.1.0.5"))
+    if is_by_address:
+        router.grant("10.1.0.5", name)
+    else:
+        give_to_endpoint(router, name)
+    (router.policies / "lan.yaml").write_text(short("10.1.0.20", allow=["a.test"]))
+    restart_with_damaged(router, memo)
+    assert not router.resolves_at("10.1.0.20", "other.test")
+
+
+@pytest.mark.parametrize(
+    ("memo", "kept"),
+    [
+        ("grant-clients", ["all.test", "tv.test"]),
+        ("grant-reach", ["all.test", "lan.test"]),
+        ("grant-holders", ["all.test", "lan.test", "tv.test"]),
+        ("audited-machines", ["all.test", "lan.test", "tv.test"]),
+    ],
+)
+def test_a_damaged_memo_ends_only_the_grants_that_need_it_and_is_replaced(router, memo, kept):
+    router.edit(LAN)
+    router.run(router.rules.grants.add(None, "all.test", None, 600, "test"))
+    give_to_endpoint(router, "lan.test")
+    router.grant("10.1.0.5", "tv.test")
+    restart_with_damaged(router, memo)
+    assert [grant.name for grant in router.rules.grants] == kept
     router.restart()
-    assert who_gets(router, "other.test") == freed
+    assert [grant.name for grant in router.rules.grants] == kept
+    assert router.memo[memo] != b"damaged"
+
+
+def test_a_name_that_was_saved_for_a_mac_address_stays_when_the_file_lists_its_network_instead(router):
+    router.edit(in_file(TV, PC))
+    router.save(TV, "saved.test")
+    router.edit(LAN)
+    assert who_gets(router, "saved.test") == ["tv"]
+    router.see(TV, 1)  # The kernel forgets an idle machine.
+    router.restart()
+    assert router.resolves_at("10.1.0.5", "saved.test")
+
+    router.see(PC, 1, "10.1.0.5")
+    assert not router.resolves_at("10.1.0.5", "saved.test")
+    router.see(TV, 1, "10.1.0.6")
+    assert router.resolves_at("10.1.0.6", "saved.test")
+    router.see(TV, 2, "10.2.0.6")
+    assert router.endpoint_at("10.2.0.6") is None
+
+
+def test_a_name_that_was_saved_for_a_mac_address_stays_when_the_file_lists_its_address_instead(router):
+    router.edit(in_file(TV, PC))
+    router.save(TV, "saved.test")
+    router.edit(in_file("10.1.0.5"))
+    assert router.resolves_at("10.1.0.5", "saved.test")
+
+
+@pytest.mark.parametrize("name", ["other.test", ""], ids=["grant", "audit"])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (LAN, LAN | {"tv.yaml": short(TV, allow=["a.test"])}),
+        (LAN, LAN | {"both.yaml": short(TV, PC, deny=["ads.test"])}),
+        (LAN, in_file(TV, PC)),
+        (in_file(TV, PC), LAN),
+    ],
+)
+def test_a_grant_follows_its_machine_when_the_files_come_to_list_it_differently(router, before, after, name):
+    router.edit(before)
+    router.grant("10.1.0.5", name)
+    router.edit(after)
+    assert who_gets(router, "other.test") == ["tv"]
+    router.restart()
+    assert who_gets(router, "other.test") == ["tv"]
+
+
+@pytest.mark.parametrize("cause", ["another machine", "several macs", "repeater"])
+def test_an_audit_ends_when_a_listed_mac_address_would_leave_it_without_effect(router, cause):
+    router.edit(LAN)
+    router.audit("10.1.0.5")
+    if cause == "another machine":
+        router.edit(LAN | {"pc.yaml": short(PC, allow=["a.test"])})
+        router.see(PC, 1, "10.1.0.5")
+    elif cause == "several macs":
+        router.edit(LAN | {"both.yaml": document("Endpoint", "both", macs=[TV, PC])})
+    else:
+        router.see(TV, 1, "10.1.0.5", "10.1.0.6")
+        router.edit(LAN | {"tv.yaml": short(TV, allow=["a.test"])})
+    assert (router.resolves_at("10.1.0.5", "other.test"), list(router.rules.grants)) == (False, [])

@@ -78,9 +78,9 @@ def by_address(
     if found is None or (machine := found.machine or _only_machine(found.endpoint)) is None:
         return found
     # Only a MAC address ties what the user has typed to an address that we have found for it.
-    is_inferred = machine != client and not isinstance(machine, bytes)
-    mac = mac_of(machine, neighbours) if is_inferred else b""
-    return found._replace(by_address=Reach(machine=as_text(machine), mac=mac.hex(":")))
+    mac = b"" if isinstance(machine, bytes) else mac_of(machine, neighbours)
+    reach = Reach(machine=as_text(machine), mac=mac.hex(":"), is_inferred=bool(mac) and machine != client)
+    return found._replace(by_address=reach)
 
 
 def _only_machine(endpoint: Endpoint) -> Client | None:
@@ -169,15 +169,19 @@ def describe(
     Nothing is yielded in the plain case, where one endpoint has them all.
     """
     keys = {each.key for each in reached}
-    left_out = [
-        each
-        for each in endpoints
-        if each.key not in keys and (each.origin in keys or _is_client_of(policy, file, each))
-    ]
+    others = (each for each in endpoints if each.key not in keys)
+    left_out = [each for each in others if _lies_in(each, keys) or _is_client_of(policy, file, each)]
     if len(reached) > 1 or left_out:
         yield f"it holds for {_with_clients(reached)}"
     if left_out:
         yield f"it leaves out {_with_clients(left_out)}: to include one, repeat the command with its address"
+
+
+def _lies_in(endpoint: Endpoint, keys: Container[str]) -> bool:
+    """Tell whether an endpoint is singled out from one of some others, or has such an Endpoint around it."""
+    return endpoint.origin in keys or any(
+        each.key in keys for each in endpoint.present_surroundings.endpoints
+    )
 
 
 def _is_client_of(policy: Policy, file: Statement | None, endpoint: Endpoint) -> bool:
