@@ -10,7 +10,7 @@ from dnsproxy.rules.destinations import destination, is_only_observed
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 
 @dataclass
@@ -31,14 +31,20 @@ class SeenAnswerRow(Row):
     last_time: Time | None
 
 
-def changed_answers(state: State, endpoint: str | None = None) -> Steps:
-    """List the entries of each endpoint, the last one first."""
-    return in_steps(unit for key in state.keys(endpoint) for unit in _rows(state, key))
+def changed_answers(
+    state: State, endpoint: str | None = None, is_hidden: Callable[[bytes], bool] | None = None
+) -> Steps:
+    """List the entries of each endpoint, the last one first. `is_hidden` leaves out some wire names."""
+    return in_steps(unit for key in state.keys(endpoint) for unit in _rows(state, key, is_hidden))
 
 
-def _rows(state: State, key: str) -> Iterator[tuple[int, list[SeenAnswerRow]]]:
+def _rows(
+    state: State, key: str, is_hidden: Callable[[bytes], bool] | None
+) -> Iterator[tuple[int, list[SeenAnswerRow]]]:
     for seen in state.exchange.seen.answers(key):
         if seen.change == "redirected" and _is_settled(state, key, seen.address):
+            continue
+        if seen.name and is_hidden is not None and is_hidden(seen.name):
             continue
         row = SeenAnswerRow(
             change=seen.change,

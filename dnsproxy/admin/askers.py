@@ -116,7 +116,7 @@ def _sightings(state: State, key: str, records: Sequence[MachineRecord]) -> Iter
             yield from _by_machine(
                 _Sighting(name, (connection.address,), outcome(connection), connection.last), times
             )
-    for sighting in _cached(place) if place else ():
+    for sighting in _cached(place):
         if not seen.is_inherited(key, records, sighting.name):
             times = {each.address: each.asked[sighting.name] for each in crowd if sighting.name in each.asked}
             yield from _by_machine(sighting._replace(trace="device") if times else sighting, times)
@@ -126,7 +126,9 @@ def _sightings(state: State, key: str, records: Sequence[MachineRecord]) -> Iter
             yield _Sighting(name, (), "device", last, record.address)
 
 
-def _cached(place: Place) -> Iterator[_Sighting]:
+def _cached(place: Place | None) -> Iterator[_Sighting]:
+    if place is None:  # The endpoint has gone between two steps.
+        return
     for name in place.cache.walk():
         for _, lookup, leased in place.cache.records_of(name):
             yield _Sighting(name, leased, "lookup", lookup.looked_up)

@@ -104,21 +104,21 @@ class Filter:
 
 
 def lookups(
-    state: State, chosen: Filter, *, source: Source | None = None, endpoint: str | None = None
+    state: State, chosen: Filter, *, source: Source | None = None, keys: Iterable[str] | None = None
 ) -> Steps:
     """List the caches; without a source, first the leases and then the connections of each endpoint."""
-    return in_steps(_lookups(state, chosen, source, endpoint))
+    return in_steps(_lookups(state, chosen, source, state.keys(None) if keys is None else keys))
 
 
 def _lookups(
-    state: State, chosen: Filter, source: Source | None, endpoint: str | None
+    state: State, chosen: Filter, source: Source | None, keys: Iterable[str]
 ) -> Iterator[tuple[int, list[LookupRow]]]:
     caches = state.plan.caches
     if source == "global":
         yield from _leases(state, "", source, caches.everywhere(chosen.name), chosen)
         return
     records = crowds(state)
-    for key in state.keys(endpoint):
+    for key in keys:
         machines = records.get(key, ())
         if source != "connection" and (cache := caches.endpoints.get(key)) is not None:
             is_listed = partial(chosen.leased_name, state, key)
@@ -183,14 +183,21 @@ def _clients(machines: Sequence[MachineRecord], name: bytes) -> list[str]:
     return last_first({each.address: each.asked[name] for each in machines if name in each.asked})[:SHORT]
 
 
-def zombies(state: State, endpoint: str | None = None) -> Steps:
-    """List the addresses that are kept for connections."""
-    return in_steps(
-        (TEXT_COST * (3 + len(row.names)), [row])
-        for key in state.keys(endpoint)
-        if (found := state.plan.caches.zombies.get(key)) is not None
-        for row in (zombie(state, key, found, each) for each in found)
-    )
+def zombies(state: State, keys: Iterable[str], chosen: Filter) -> Steps:
+    """List the addresses that some endpoints keep for connections, if one of their names is `chosen`."""
+    return in_steps(unit for key in keys for unit in _zombies(state, key, chosen))
+
+
+def _zombies(state: State, key: str, chosen: Filter) -> Iterator[tuple[int, list[ZombieRow]]]:
+    found = state.plan.caches.zombies.get(key)
+    if found is None:
+        return
+    for each in found:
+        if chosen.is_hidden is None or any(map(chosen.name, each.names)):
+            row = zombie(state, key, found, each)
+            yield TEXT_COST * (3 + len(row.names)), [row]
+        else:
+            yield 1 + len(each.names), []
 
 
 def zombie(state: State, key: str, found: Zombies, each: Zombie) -> ZombieRow:

@@ -13,13 +13,15 @@ from dnsproxy.explain.entries import recipients
 from dnsproxy.explain.entries.recipients import Recipient
 from dnsproxy.rules.clients import as_text, from_text
 from dnsproxy.rules.default_sets import default_sets
+from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.singling import is_one_machine
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from dnsproxy.admin.state import State
     from dnsproxy.namemanager.elements import SetSpec
     from dnsproxy.rules.clients import Client
-    from dnsproxy.rules.endpoints import Endpoint
 
 
 @dataclass
@@ -34,7 +36,8 @@ class RecipientRow(Row):
     def of(cls, recipient: Recipient) -> RecipientRow:
         """Return the row of a recipient."""
         endpoint, machine, file, _ = recipient
-        return cls(endpoint.key, as_text(machine) if machine else None, file.name if file else None)
+        machine_text = as_text(machine) if machine else None
+        return cls(endpoint.key, machine_text, file.name if file else None)
 
 
 async def find_recipient(state: State, text: str, *, may_be_file: bool = True) -> Recipient:
@@ -51,6 +54,18 @@ async def find_recipient(state: State, text: str, *, may_be_file: bool = True) -
         if found and name != text and is_one_machine(found.endpoint):
             found = None
     return found or Recipient(find_endpoint(state, name))
+
+
+async def can_part(state: State, text: str) -> bool:
+    """Tell whether a command for an address would be accepted. For any other text, nothing has to part."""
+    client = _as_client(text)
+    if client is None or not isinstance(state.find_client(text), Endpoint):
+        return True
+    try:
+        await _by_address(state, client)
+    except (DnsproxyError, ApiError):
+        return False
+    return True
 
 
 def _as_client(text: str) -> Client | None:
@@ -72,16 +87,29 @@ async def _by_address(state: State, client: Client) -> Recipient | None:
     if found and found.machine and not state.plan.governs(found.endpoint):
         await state.surveyor.find_restricted_by_user()  # This reads the user's present rules.
         found = find()
-    if found and found.machine and not state.plan.governs(found.endpoint):
-        endpoint = found.endpoint
-        if sets_in_own_rules(state, endpoint) and not default_sets(state.plan.policy, endpoint).names:
-            raise recipients.cannot_part(
-                client, endpoint, "your rules read only the sets `ep.*` of all of them"
-            )
+    if found is None:
+        # A MAC address may be known from earlier, which does not show whose its former IP address is now.
+        endpoint = find_endpoint(state, as_text(client))
+        if not is_one_machine(endpoint):
+            raise recipients.cannot_part(client, endpoint, "it is not in the neighbour table now")
+    elif found.machine and not state.plan.governs(found.endpoint) and needs_own_sets(state, found.endpoint):
+        reason = "your rules read only the sets `ep.*` of all of them"
+        raise recipients.cannot_part(client, found.endpoint, reason)
     return found
+
+
+def needs_own_sets(state: State, endpoint: Endpoint) -> bool:
+    """Tell whether in some IP version, the user's rules read an endpoint's `ep.*` but no default set."""
+    defaults = set(state.plan.named_sets(default_sets(state.plan.policy, endpoint).names))
+    by_default_sets = {spec.version for spec in _used_sets(state, endpoint) if spec in defaults}
+    return any(spec.version not in by_default_sets for spec in sets_in_own_rules(state, endpoint))
 
 
 def sets_in_own_rules(state: State, endpoint: Endpoint) -> list[SetSpec]:
     """Return those of an endpoint's sets `ep.*` that the user's rules were last found to use."""
+    return [spec for spec in _used_sets(state, endpoint) if spec.name.startswith("ep.")]
+
+
+def _used_sets(state: State, endpoint: Endpoint) -> Sequence[SetSpec]:
     judgement = state.survey.own_rules.endpoints.get(endpoint.key)
-    return [spec for spec in judgement.used_sets if spec.name.startswith("ep.")] if judgement else []
+    return judgement.used_sets if judgement else ()

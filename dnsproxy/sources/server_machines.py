@@ -22,7 +22,11 @@ if TYPE_CHECKING:
 def on_links(servers: Collection[bytes], routes: Sequence[InsideRoute]) -> frozenset[bytes]:
     """Return those of some packed addresses that a neighbour on an inside link can have."""
     networks = [route.network for route in routes if route.has_neighbours]
-    return frozenset(server for server in servers if any(ip_address(server) in each for each in networks))
+
+    def is_on_link(server: bytes) -> bool:
+        return any(ip_address(server) in network for network in networks)
+
+    return frozenset(filter(is_on_link, servers))
 
 
 def machines_of(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.linux import host, routes, rtnetlink
@@ -32,14 +33,18 @@ _OPENING: Final = (
 
 def inside_link(config: Config, address: bytes) -> str:
     """Return the interface of `firewall.inside` on whose link a packed address is, or ""."""
-    link = host.link_of(address) if config.firewall.inside else ""
-    return link if any(fnmatchcase(link, pattern) for pattern in config.firewall.inside) else ""
+    if not config.firewall.inside:
+        return ""
+    link = host.link_of(address)
+    is_inside = any(fnmatchcase(link, pattern) for pattern in config.firewall.inside)
+    return link if is_inside else ""
 
 
 def servers_at_risk(config: Config, servers: Collection[bytes]) -> list[bytes]:
     """Return those of the upstream servers whose queries pass this host, and could be sent back to them."""
     # The server of a route gets only the names of its own domains, and not the others that it asks for.
-    routed = {from_text(server.address) for each in config.upstream.routes.values() for server in each}
+    of_routes = chain.from_iterable(config.upstream.routes.values())
+    routed = {from_text(server.address) for server in of_routes}
     only_routed = routed.difference(from_text(server.address) for server in config.upstream.servers)
     inside = {server for server in servers if server not in only_routed and inside_link(config, server)}
     if not inside:
@@ -98,7 +103,8 @@ def _message(force: InForce, endpoint: Endpoint, server: str) -> str:
             f"{loop}, because it is restricted by its MAC address in {files}. "
             "Give it an Endpoint with both its MAC address and its IP address"
         )
-    if files := _files_of(each for each in selection.deciding if each.enforces):
+    enforcing = [each for each in selection.deciding if each.enforces]
+    if files := _files_of(enforcing):
         return (
             f"{loop}, because its names are limited in {files}. Leave it out there; in place of its network, "
             f"list ranges around it. {_OPENING}"

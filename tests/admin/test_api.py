@@ -607,7 +607,8 @@ def test_events_chosen_by_endpoint_name_and_verdict():
 
     def shown(endpoint=None, pattern=None, verdict=None):
         chosen = None if pattern is None else match_pattern(pattern)
-        return {key for key, each in events.items() if api.is_chosen(each, endpoint, chosen, verdict)}
+        keys = None if endpoint is None else {endpoint}
+        return {key for key, each in events.items() if api.is_chosen(each, keys, chosen, verdict)}
 
     assert shown() == set(events)
     assert shown(CI) == {"asked", "denied", "answered", "timeout"}

@@ -61,7 +61,7 @@ def test_leases_come_first_then_connections_then_the_next_endpoint(world):
         (WEB, "lookup", "a.example.org."),
     ]
     assert listed(world, source="connection") == [(CI, "connection", "old.example.com.")]
-    assert listed(world, source="lookup", endpoint=WEB) == [(WEB, "lookup", "a.example.org.")]
+    assert listed(world, source="lookup", keys=[WEB]) == [(WEB, "lookup", "a.example.org.")]
     assert listed(world, source="global") == [
         ("", "global", "new.example.com."),
         ("", "global", "a.example.org."),
@@ -140,7 +140,7 @@ def test_a_zombie_with_the_passes_that_decide_about_it(world):
     world.learn(CI, "old.example.com", "93.184.216.34", ttl=60)
     world.now += 100
     world.collect()
-    (row,) = rows(zombies(world.state, CI))
+    (row,) = rows(zombies(world.state, [CI], Filter()))
     assert row == {
         "endpoint-id": CI,
         "ip": "93.184.216.34",
@@ -153,7 +153,7 @@ def test_a_zombie_with_the_passes_that_decide_about_it(world):
         "since-pass": 0,
         "seen-pass": 0,
     }
-    assert rows(zombies(world.state, WEB)) == []
+    assert rows(zombies(world.state, [WEB], Filter())) == []
 
 
 def test_where_connections_cannot_be_seen_a_zombie_says_when_it_ends(world):
@@ -161,9 +161,9 @@ def test_where_connections_cannot_be_seen_a_zombie_says_when_it_ends(world):
     world.now += 100
     world.collect()
     world.caches.passes.observing = False
-    (row,) = rows(zombies(world.state, CI))
+    (row,) = rows(zombies(world.state, [CI], Filter()))
     assert (row["state"], row["expiration-time"]) == ("unobserved", "2001-09-09T03:05:00.000000Z")
-    (row,) = rows(lookups(world.state, Filter(), endpoint=CI))
+    (row,) = rows(lookups(world.state, Filter(), keys=[CI]))
     assert (row["connection"], row["expiration-time"]) == ("unobserved", "2001-09-09T03:05:00.000000Z")
 
 
@@ -172,5 +172,5 @@ def test_a_zombie_of_many_names_shows_the_first_and_their_number(world):
         world.learn(CI, f"n{number}.example.com", "93.184.216.34", ttl=60)
     world.now += 100
     world.collect()
-    (row,) = rows(zombies(world.state))
+    (row,) = rows(zombies(world.state, [CI, WEB], Filter()))
     assert (len(row["names"]), row["names-total"]) == (SHORT, SHORT + 20)

@@ -139,6 +139,15 @@ def test_one_machine_of_a_restricted_network_is_audited_and_learned(router, has_
     assert router.is_enforcing()
 
 
+def test_the_audit_of_a_network_reaches_a_machine_with_a_saved_name_and_says_where_its_record_is(router):
+    restrict_network(router, has_own_rules=False)
+    assert router.save(TV.address(), B)
+    assert "10.1.0.5 has a record of its own: run `dnsproxy learn 10.1.0.5" in router.run("audit", "lan")
+    assert who_gets(router, C) == ["tv", "pc"]
+    assert C in router.run("learn", TV.address())
+    assert "-e 10.1.0.20 --save" in router.run("why", "--files", "other.test", "-e", PC.address())
+
+
 def test_one_machine_of_an_audited_network_is_learned(router):
     router.edit({"lan.yaml": short(*LAN, mode="audit", allow=[])})
     assert router.resolves(PC, 4, C)
@@ -170,11 +179,16 @@ def test_a_machine_that_cannot_part_gets_nothing(router):
     assert who_gets(router, B) == []
 
 
-def test_rules_that_read_only_the_sets_of_an_endpoint_keep_its_machines_together(router):
+@pytest.mark.parametrize("unread", [{}, {"set": SETS}], ids=["no other set", "a set that no rule reads"])
+def test_rules_that_read_only_the_sets_of_an_endpoint_keep_its_machines_together(router, unread):
+    declarations = "set allowed4 { type ipv4_addr; }; set allowed6 { type ipv6_addr; };"
+    router.router.run("nft", f"table inet mine {{ {declarations} }}")
     use_own_rules(router, "dnsproxy", "ep.default.lan.addr4", "ep.default.lan.addr6")
-    router.edit({"lan.yaml": short(*LAN, allow=[A])})
-    assert "your rules read only the sets `ep.*`" in router.run("allow", B, "-e", TV.address())
+    router.edit({"lan.yaml": short(*LAN, allow=[A], **unread)})
+    for command in ["allow", B, "-e"], ["allow", B, "--save", "-e"], ["audit"]:
+        assert "your rules read only the sets `ep.*`" in router.run(*command, TV.address())
     assert (who_gets(router, A), who_gets(router, B)) == (["tv", "pc"], [])
+    assert f"dnsproxy allow {B}:443 -e default/lan" in router.run("why", B, "-e", TV.address())
 
 
 def test_a_grant_says_so_if_it_holds_in_only_one_version(router):

@@ -83,6 +83,38 @@ def test_the_buttons_of_a_refusal_are_for_the_device_that_it_names(board, is_sav
     assert board.who_reaches("www.shut.test") == ["client"]
 
 
+@pytest.mark.parametrize("is_open", [True, False], ids=["from events", "from the list"])
+def test_a_refusal_names_all_its_devices_and_its_buttons_are_for_the_first(board, is_open):
+    board.start(SHORT_NETWORK + ALLOW_OPEN, endpoints="")
+    if is_open:
+        board.open()
+        board.requests_so_far()
+    board.ask("www.shut.test", device=board.site.other)
+    board.ask("www.shut.test")
+    if not is_open:
+        board.open()
+    board.row("refused", "www.shut.test").get_by_text(f"kitchen (policy), earlier {SECOND}").wait_for()
+    board.button("refused", "www.shut.test", "Allow 10 min").click()
+    board.page.get_by_text("It holds for this machine alone").wait_for()
+    assert board.who_reaches("www.shut.test") == ["client"]
+
+
+def test_the_page_says_before_it_saves_for_a_device_that_its_set_is_shared(board):
+    board.site.router.run("nft", "table inet mine { set shared { type ipv4_addr; }; }")
+    try:
+        board.start(SHORT_NETWORK + ALLOW_OPEN + "set: '4#inet#mine#shared'\n", endpoints="")
+        board.ask("www.shut.test")
+        page = board.open()
+        assert "Let machine-10-1-0-5 reach" in make_rule(board, "www.shut.test")
+        note = "these sets are shared with default/policy, which can then connect to them too"
+        assert note in page.locator("#notes").text_content()
+        board.act_and_close("Save")
+        assert board.who_reaches("www.shut.test") == ["client"]
+        assert OTHER in str(board.site.router.run("nft", "list set inet mine shared"))
+    finally:
+        board.site.router.run("nft", "delete table inet mine")
+
+
 def make_endpoint(board, address, name):
     board.button("clients", address, "Make an endpoint").click()
     board.page.locator("#name").fill(name)

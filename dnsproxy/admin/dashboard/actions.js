@@ -91,6 +91,9 @@ async function copy(text, instruction) {
 // The name that a rule or a grant can have. A client may ask for "*.com", which would be a pattern there.
 const nameOf = ({name, shown, names = []}) => (name ? [name] : shown === undefined ? names : [shown]).find(each => /^[-\w.]+$/.test(each));
 
+// A note of the daemon may begin with a name or an address, which keeps its spelling.
+const asSentence = note => `${note.replace(/^(it|the|no|if|your|a) /, word => word[0].toUpperCase() + word.slice(1))}.`;
+
 // Allow what was refused: the name, on the port of the connection if it was one.
 async function allow(row) {
   const {endpoint, port} = row, wish = {endpoint, name: plain(nameOf(row)), seconds: GRANT};
@@ -101,14 +104,15 @@ async function allow(row) {
     throw error;
   });
   const made = await answer.json();
-  tell([`${short(endpoint)} may reach ${made.name} for ten minutes.`, ...made.notes, ...warnings(answer)].join("\n"));
+  tell([`${short(endpoint)} may reach ${made.name} for ten minutes.`, ...made.notes.map(asSentence), ...warnings(answer)].join("\n"));
   share(await getLists());
 }
 
 async function audit(endpoint) {
   const answer = await ask("POST", "/v1/audits", {endpoint, seconds: AUDIT}), name = short(endpoint);
   const next = "Use it now, and then click Review to add what was missing.";
-  tell([`For 30 minutes, the traffic of ${name} passes and is recorded.`, next, ...warnings(answer)].join("\n"));
+  const notes = (await answer.json()).audits.flatMap(each => each.notes).map(asSentence);
+  tell([`For 30 minutes, the traffic of ${name} passes and is recorded.`, next, ...notes, ...warnings(answer)].join("\n"));
   share(await getLists());
 }
 

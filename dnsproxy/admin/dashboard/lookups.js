@@ -59,8 +59,10 @@ function remember(row, endpoint, target, counted, last) {
   const key = `${endpoint} ${target}`, former = refusals.get(key), lookup = asLookup(endpoint, row.name, last);
   const count = counted ?? (former?.count ?? 0) + 1, isListed = counted !== null;
   const senders = [...new Set([...sendersIn(row), ...former?.sentBy ?? []])].slice(0, TOP);
+  // An event has one client, and a list has all, the last one first.
+  const clients = row.client ? [...new Set([row.client, ...former?.clients ?? []])].slice(0, LINES) : row.clients;
   const rank = former && lookup.at - former.at < CALM ? former.rank : lookup.at;
-  refusals.set(key, {...row, ...lookup, sentBy: senders, shown: shownBy(row), client: row.client ?? row.clients?.[0] ?? former?.client,
+  refusals.set(key, {...row, ...lookup, sentBy: senders, shown: shownBy(row), clients, client: clients?.[0] ?? former?.client,
     key, endpoint, target, last, count, rank, isListed, heardAt: isListed ? 0 : Date.now()});
 }
 
@@ -124,7 +126,7 @@ function refusedLines() {
 
 function showRefusals() {
   const found = refusedLines().filter(([each, variants]) =>
-    wanted(each.endpoint, whoIs(each), each.client, each.clients?.join(" "), searchWords.get(each.endpoint)?.join(" "), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
+    wanted(each.endpoint, askerOf(each), each.client, each.clients?.join(" "), searchWords.get(each.endpoint)?.join(" "), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
   const total = found.length + (lastList.text === searchText() ? lastList.unlisted : 0);
   setText($("refused-count"), found.length > LINES ? `the last ${LINES} of ${total.toLocaleString()}` : found.length || "");
   const rows = found.map(([each, variants]) => ({
@@ -139,10 +141,13 @@ function showRefusals() {
   offerRows("refused", rows, {partial: lastList.unlisted > 0, total});
 }
 
-// The line names the device that asked last, and its endpoint, whose other devices may have asked too.
+// The line names the device that asked last, which its buttons are for, then its endpoint and the other devices.
 function askerOf(refusal) {
   const endpoint = short(refusal.endpoint), device = whoIs(refusal);
-  return device === endpoint ? endpoint : `${device} (${endpoint})`;
+  if (device === endpoint) return endpoint;
+  const devices = new Set([device, ...(refusal.clients ?? []).map(client => whoIs({...refusal, client}))]);
+  const others = [...devices].slice(1), more = others.length > TOP ? ` and ${others.length - TOP} more` : "";
+  return `${device} (${endpoint})${others.length ? `, earlier ${others.slice(0, TOP).join(", ")}${more}` : ""}`;
 }
 
 function reasonOf({name, names, shown, reason, address}) {

@@ -47,6 +47,7 @@ from dnsproxy.explain.why import judge, listed_names
 from dnsproxy.explain.why.evidence import NO_CIDRS, POLICY, SAVE, Evidence
 from dnsproxy.explain.why.facts import TCP, Facts, decision_facts, freedom, policy_facts
 from dnsproxy.explain.why.judge import rule_place
+from dnsproxy.explain.why.targets import name_in_commands
 from dnsproxy.firewall.name_checks.reader import NO_NAME, NOT_HTTP, NOT_TLS
 from dnsproxy.namemanager.elements import port_text, ports_text
 from dnsproxy.namemanager.plan import ANSWER_ELEMENTS
@@ -357,10 +358,10 @@ def on_port(port: Port) -> str:
     return f"{'on port' if has_number(port) else 'for'} {port_text(*port, port[1])}"
 
 
-def saving_command(explanation: Explanation, endpoint: Endpoint) -> Iterator[Evidence]:
+def saving_command(explanation: Explanation, endpoint: Endpoint, machine: bytes | None) -> Iterator[Evidence]:
     """Yield the command that saves a proposed line, as evidence, if the endpoint's rules are in files."""
     if isinstance(explanation, MissingRule) and homes.home_of(endpoint) is homes.Home.FILE:
-        yield Evidence(SAVE, explanation.proposal.as_saving_command(endpoint.key))
+        yield Evidence(SAVE, explanation.proposal.as_saving_command(name_in_commands(endpoint, machine)))
 
 
 def first_policy(explanation: Explanation, policy: Policy, endpoint: Endpoint) -> Iterator[Evidence]:
@@ -891,8 +892,12 @@ def explain_by_files(
     *,
     governed: bool,
     with_ports: Sequence[str] = (),
+    machine: bytes | None = None,
 ) -> Explained:
-    """Explain a name by the policy alone, without its addresses; return the explanation and the evidence."""
+    """Explain a name by the policy alone, without its addresses; return the explanation and the evidence.
+
+    `machine` is the packed IP or MAC address by which the user has named the endpoint.
+    """
     grants = judge.usable(policy.view(endpoint).grants(target.name).grants, governed=governed)
     connections = judge.enforced(policy.connections(endpoint), governed=governed, grants=grants)
     decision, exceptions = judge.of_name(connections, endpoint.versions, target.port, grants, target.name)
@@ -913,7 +918,7 @@ def explain_by_files(
     explanation = explain(question.with_parts(policy_facts(policy, table, endpoint, target.name), firewall))
     verb = "denies" if decision.allowed else "opens"
     return explanation, [
-        *saving_command(explanation, endpoint),
+        *saving_command(explanation, endpoint, machine),
         *first_policy(explanation, policy, endpoint),
         *missing_annotations(policy, endpoint, governed=governed),
         *rule_evidence(policy, endpoint, target.name),

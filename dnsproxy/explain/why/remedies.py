@@ -19,6 +19,7 @@ from dnsproxy.explain.why.evidence import ADVICE, GRANT, PRIVATE_ADDRESS, Eviden
 from dnsproxy.explain.why.inquiry import is_service
 from dnsproxy.explain.why.private_addresses import left_out_of_sets
 from dnsproxy.explain.why.refusals import SHOWN
+from dnsproxy.explain.why.targets import name_in_commands
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
@@ -37,13 +38,14 @@ def with_commands(state: Daemon, inquiry: Inquiry, facts: Facts, explanation: Ex
         proposal = explanation.proposal
         # A timed grant opens no address inside the cluster.
         is_inside = is_service(state, endpoint, proposal.subject)
-        if not is_inside and (command := proposal.as_grant(endpoint.key, is_pod=endpoint.is_pod)):
+        recipient = name_in_commands(endpoint, state.machine_in_commands)
+        if not is_inside and (command := proposal.as_grant(recipient, is_pod=endpoint.is_pod)):
             lines.append(Evidence(GRANT, command))
         if errors and facts.home is Home.LABEL:
             # The label may have the entry already, and allows nothing while it has an error.
             advice = "# first fix the error in its labels, shown below, and recreate the container"
             explanation = Explanation(explanation.answer, advice)
-    lines += saving_command(explanation, endpoint)
+    lines += saving_command(explanation, endpoint, state.machine_in_commands)
     lines += first_policy(explanation, policy, endpoint)
     lines += missing_annotations(policy, endpoint, governed=state.plan.governs(endpoint))
     return explanation, lines
@@ -70,6 +72,7 @@ def with_private_addresses(
     note = Evidence(PRIVATE_ADDRESS, f"{private[0]} goes into no set; add `cidrs` only if you expect it")
     if explanation.fine and facts.private and facts.sets_only:
         # The sets stay empty, which is the main news.
-        evidence = [*saving_command(offer, inquiry.endpoint), note, Evidence("also", explanation.answer)]
+        saving = saving_command(offer, inquiry.endpoint, state.machine_in_commands)
+        evidence = [*saving, note, Evidence("also", explanation.answer)]
         return Explanation(answer, offer.advice, fine=True), evidence
     return explanation, [note, Evidence(ADVICE, offer.advice)]

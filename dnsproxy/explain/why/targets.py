@@ -9,6 +9,7 @@ from dnsproxy.rules import containers, icmp
 from dnsproxy.rules.clients import as_text
 from dnsproxy.rules.entries import SCHEMES, to_ascii
 from dnsproxy.rules.fields import PROTOCOLS, Check
+from dnsproxy.rules.singling import is_one_machine, macs_of_document
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ _match_host_port_protocol = re.compile(r"(\[.+\]|[^/:]+|[0-9a-fA-F:.]+)(?::(\d{1
 _match_protocol_number = re.compile(r"(.+):protocol-(\d{1,3})").fullmatch
 
 _MAC_SIZE: Final = 6
-_is_mac = re.compile(r"[0-9a-fA-F]{2}(:[0-9a-fA-F]{2}){5}").fullmatch
+is_mac = re.compile(r"[0-9a-fA-F]{2}(:[0-9a-fA-F]{2}){5}").fullmatch
 
 
 class Target(NamedTuple):
@@ -88,7 +89,7 @@ def read_machine(table: EndpointTable, text: str) -> bytes | None:
     """Return the packed IP or MAC address by which a text names one machine, or None for any other text."""
     if table.named(text) is not None:
         return None
-    if _is_mac(text):
+    if is_mac(text):
         return bytes.fromhex(text.replace(":", ""))
     try:
         return addresses.from_text(text)
@@ -99,6 +100,14 @@ def read_machine(table: EndpointTable, text: str) -> bytes | None:
 def machine_text(address: bytes) -> str:
     """Return a result of `read_machine` as text."""
     return address.hex(":") if len(address) == _MAC_SIZE else addresses.to_text(address)
+
+
+def name_in_commands(endpoint: Endpoint, machine: bytes | None) -> str:
+    """Return whom an advised command names: the `machine` that the user has asked about, if there is one."""
+    if machine is None or macs_of_document(endpoint):  # A command for one of these `macs` would fail.
+        return endpoint.key
+    # The name of an endpoint may also be that of a file with further machines.
+    return machine_text(machine) if endpoint.short_file or not is_one_machine(endpoint) else endpoint.key
 
 
 def namesakes(table: EndpointTable, text: str) -> list[str]:
@@ -132,6 +141,8 @@ def no_such_endpoint(table: EndpointTable, text: str) -> str:
     """Return the error for a text that names no endpoint, or more than one."""
     if keys := namesakes(table, text):
         return f"ambiguous endpoint {text!r}: choose one of {', '.join(keys)}"
+    if is_mac(text):
+        return f"no client is known to have the MAC address {text}: give its IP address, or its endpoint"
     message = f"unknown endpoint {text!r}: {where_to_look(table, text)}"
     if text.startswith(f"{containers.SOURCE}/"):
         message += (

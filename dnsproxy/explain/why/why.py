@@ -70,9 +70,9 @@ from dnsproxy.explain.why.refusals import (
 from dnsproxy.explain.why.special_cases import caveat_of
 from dnsproxy.explain.why.targets import (
     Target,
+    is_mac,
     namesakes,
     no_such_endpoint,
-    read_client,
     read_machine,
     read_target,
     replicas_of,
@@ -85,7 +85,7 @@ from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses, names, search_list
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable
+    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.explain.why.facts import Facts
@@ -108,14 +108,15 @@ class _Concern(IntEnum):
     SENDS_NOTHING = 4
 
 
-async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
+async def why(state: Daemon, text: str = "", client: str = "", *, can_part: bool = True) -> Explained:
     """Explain a target, for one client or for those that are concerned. ValueError tells what is wrong.
 
-    Without a target, or if it is itself a client, the last refusal is explained.
+    Without a target, or if it is itself a client, the last refusal is explained. Unless the machine
+    with a given address `can_part` from its endpoint, the advised commands are for that endpoint.
     """
     if before_rules := _explain_refusal_before_rules(state, text, client):
         return _explained(before_rules)
-    who = read_client(state.endpoints(), client) if client else _client_in(state, text)
+    who = state.find_client(client) if client else _client_in(state, text)
     if who is None and not namesakes(state.endpoints(), client or text):
         who = _container_of_service(state, client or text)
         if who is None and (of_ended := _of_ended_container(state, text, client)):
@@ -126,8 +127,13 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
         raise ValueError(no_such_endpoint(state.endpoints(), client))
     if text and who is None:
         return await _for_any_client(state, text)
+    keys = None
     if who is not None:
-        state = state.about_machine(who, read_machine(state.endpoints(), client or text))
+        machine = read_machine(state.endpoints(), client or text)
+        state = state.about_machine(who, machine)
+        state.machine_in_commands = machine if can_part else None
+        # The name of an endpoint also means the machines that are singled out from it.
+        keys = [who.key] if machine else state.family_of(who.key)
     if text and client and who is not None:
         target = read_target(text)
         # A pod's resolver completes short names such as `db`, unless they end with a dot.
@@ -137,7 +143,7 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
         elif who.is_host and not text.endswith("."):
             target = _as_host_has_found(state, target)
         return _explained(*await diagnose(state, state.plan.places[who.key], target))
-    return await _explain_last_refusal(state, who)
+    return await _explain_last_refusal(state, who, keys)
 
 
 def _as_host_has_found(state: Daemon, target: Target) -> Target:
@@ -175,9 +181,12 @@ def _of_ended_container(state: Daemon, text: str, client: str) -> Explained | No
     return _explained(*ended_containers.explain(state, ended, target)) if ended else None
 
 
-async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explained:
-    """Explain the last refusal of an endpoint. With None, unknown clients and ended containers count too."""
-    last = await _last_refusal(state, who)
+async def _explain_last_refusal(state: Daemon, who: Endpoint | None, keys: Sequence[str] | None) -> Explained:
+    """Explain the last refusal of an endpoint, whose machines have these `keys`.
+
+    With None, unknown clients and ended containers count too.
+    """
+    last = await _last_refusal(state, keys)
     stranger = _last_stranger(state) if who is None else None
     ended = ended_containers.last_refusal(state) if who is None else None
     known_at = time_for_order(*last) if last else -inf
@@ -194,8 +203,9 @@ async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explaine
         return _explained((caveat_of(state, who) if who else None) or nothing)
     place, refusal = last
     explanation, evidence = await diagnose(state, place, target_for(state, place, refusal))
-    key = place.key
-    return _explained(explanation, [*evidence, *refusal_evidence(state, key, wanted_refusals(state, key))])
+    for key in keys or [place.key]:
+        evidence += refusal_evidence(state, key, wanted_refusals(state, key))
+    return _explained(explanation, evidence)
 
 
 async def _for_any_client(state: Daemon, text: str) -> Explained:
@@ -306,7 +316,11 @@ def _client_in(state: Daemon, text: str) -> Endpoint | str | None:
     An address can be either. If it has no endpoint, or only one for everybody such as 0.0.0.0/0, it counts as
     a client only if queries have come from it.
     """
-    who = read_client(state.endpoints(), text)
+    who = state.find_client(text)
+    if is_mac(text):  # It cannot be a target.
+        if who is None:
+            raise ValueError(no_such_endpoint(state.endpoints(), text))
+        return who
     if isinstance(who, str):
         return who if _stranger_at(state, addresses.from_text(who)) else None
     if (
@@ -349,12 +363,12 @@ async def _places(state: Daemon) -> AsyncIterator[Place]:
         await asyncio.sleep(0)
 
 
-async def _last_refusal(state: Daemon, who: Endpoint | None) -> tuple[Place, Refusal] | None:
-    """Return the last refusal of one endpoint, or of all."""
+async def _last_refusal(state: Daemon, keys: Sequence[str] | None) -> tuple[Place, Refusal] | None:
+    """Return the last refusal of some endpoints, or of all."""
     last = [
         (place, refusals[0])
         async for place in _places(state)
-        if who in (None, place.view.endpoint) and (refusals := wanted_refusals(state, place.key))
+        if (keys is None or place.key in keys) and (refusals := wanted_refusals(state, place.key))
     ]
     return max(last, key=lambda each: time_for_order(*each), default=None)
 
