@@ -112,7 +112,9 @@ def test_each_way_of_withdrawing_a_name_ends_its_connections():
             lambda: client.dnsproxy("cache", "clean", "-p", "denied.*.com", "--cut-connections", "-f")
         )
         assert ends(reloads("block.yaml", f"{clients}deny: [denied.example.com]"))
-        deny_networks = reloads("block.yaml", f"{clients}deny: [{DENIED}/32, '{DENIED6}/128']")
+        # The other client fills the same sets, so a network has to be denied to both.
+        both = "clients: [10.1.0.5, 'fd00:1::5', 10.2.0.5, 'fd00:2::5']\n"
+        deny_networks = reloads("block.yaml", f"{both}deny: [{DENIED}/32, '{DENIED6}/128']")
         reloads("block.yaml", f"{clients}deny: [other.example.com]")()
         assert ends(deny_networks)
         (site.policies / "block.yaml").unlink()
