@@ -1,7 +1,6 @@
 """Finds the upstream servers on the inside links whose own queries a policy sends back to them.
 
-Such a policy holds (rules/upstream_queries.py), and then no name resolves. Release 0.14.0 accepted it, so it
-still loads at a start. It fails `check` and `status`, and a reload refuses the edit that adds the loop.
+Such a policy holds (rules/upstream_queries.py), and then no name resolves. flaws.py says what becomes of it.
 """
 
 from __future__ import annotations
