@@ -89,3 +89,33 @@ def test_monitor_follows_a_machine_to_which_a_grant_gives_an_endpoint(router):
             assert "tv.test" in next(line for line in monitor.stdout if "denied" in line)
         finally:
             monitor.terminate()
+
+
+def test_a_machine_is_still_one_in_both_versions_after_it_gets_another_ipv4_address(router):
+    assert router.answers(TV, 4, A)
+    # The kernel would ask for a new entry by itself, but never for an old one.
+    router.router.batch([f"neighbour change {TV.address()} dev x1 lladdr {TV.mac} nud stale"])
+    moved = replace(TV, number=6)
+    router.place(moved)
+    for version, name in (4, "tv4.test"), (6, "tv6.test"):
+        assert not router.answers(moved, version, name)
+    wait_for(lambda: shown(router, "why", moved.address()) == ["tv4.test", "tv6.test"], "both versions")
+    assert router.grant(TV.mac, C)
+    assert router.resolves(moved, 4, C)
+
+
+def test_the_next_holder_of_an_address_is_not_offered_what_an_audit_has_recorded(router):
+    assert router.answers(TV, 4, A)
+    assert router.audit(TV.address())
+    for version, name in (4, "tv4.test"), (6, "tv6.test"):
+        assert router.resolves(TV, version, name)
+    assert shown(router, "learn", TV.address()) == ["tv4.test", "tv6.test"]
+
+    router.place(replace(TV, number=6))
+    newcomer = replace(PC, number=TV.number)
+    router.place(newcomer)
+    assert router.resolves(newcomer, 4, "pc.test")
+    for typed in newcomer.address(), newcomer.mac:
+        assert shown(router, "learn", typed) == ["pc.test"]
+    review = router.admin("GET", "/v1/endpoints/default/machine-10-1-0-5/review")
+    assert [entry["subject"] for entry in review["entries"]] == ["pc.test"]

@@ -171,9 +171,13 @@ class MachineRecords:
             holders.append(record)
         return record
 
-    def holders_of(self, address: bytes) -> list[MachineRecord]:
-        """Return the records of all machines that have had a packed IP address."""
-        return list(self._by_address.get(address, ()))
+    def of_former_holders(self, address: bytes) -> list[MachineRecord]:
+        """Return the records of the other machines that have had a packed IP address, in both IP versions."""
+        present, found = self.at(address), []
+        for holder in self._by_address.get(address, ()):
+            if holder is not present:
+                found += self._by_mac.get(holder.mac, [holder])
+        return found
 
     def of_machine(self, address: bytes) -> list[MachineRecord]:
         """Return the records of the machine that has a packed IP or MAC address, in both IP versions."""
