@@ -93,13 +93,14 @@ def _dropped(settings: Config, directory: Path, left_out: Iterable[Problem]) -> 
     from dnsproxy.daemon.last_rules import last_in_force
     from dnsproxy.sources.mistakes import dropped
 
-    by_future_place: dict[Problem, Problem] = {}
+    in_force, errors = last_in_force(settings), []
     for problem in left_out:
         path = Path(problem.file)
         if path.is_relative_to(directory):
             path = settings.policy.directory / path.relative_to(directory)
-        by_future_place[replace(problem, file=str(path))] = problem
-    return [by_future_place[each] for each in dropped(last_in_force(settings), by_future_place)]
+        as_saved = replace(problem, file=str(path))
+        errors += [replace(error, file=problem.file) for error in dropped(in_force, [as_saved])]
+    return errors
 
 
 def _result(report: Row) -> str:

@@ -50,7 +50,8 @@ def dropped(before: Loaded, left_out: Iterable[Problem]) -> list[Problem]:
     """
     in_force = {statement.place.file for statement in before.policy.statements}
     in_force.update(endpoint.file for endpoint in before.endpoints.endpoints)
-    return [problem for problem in left_out if problem.file in in_force]
+    advice = "Its former version is in force: restore the file, or delete it to remove its policies"
+    return [replace(each, message=f"{each.message}. {advice}") for each in left_out if each.file in in_force]
 
 
 def missed_clients(before: Loaded, after: Loaded, beside_others: Beside) -> list[Problem]:

@@ -123,10 +123,11 @@ def _about_denied_ports(opener: Grant) -> str:
 
 
 def _about_leak(leak: shared_denials.Leak) -> str:
+    endpoint, entry = leak.opener
     return (
-        f"a lookup of {leak.filler.key} can open this through the shared set {leak.set_name}: deny it to all "
-        "who fill that set, give this policy's clients sets of their own, or move this denial into your "
-        "firewall rules"
+        f"a lookup of {endpoint.key}, such as for {entry.text} in {entry.place}, can open this "
+        f"through the shared set {leak.set_name}: deny it to all who fill that set, give this policy's "
+        "clients sets of their own, or move this denial into your firewall rules"
     )
 
 

@@ -7,7 +7,7 @@ Under the user's rules, a denial only keeps addresses out of the sets when its o
 
 If example.com leads to 20.1.0.7, a lookup of the PC puts that into the set, and the television can connect.
 Any name can lead to any public address, so the names do not matter. A private address enters a set only
-through `cidrs`, a local name or `policy.private`. All that an endpoint can put into a set is its *inflow*.
+through `cidrs`, a local name or `policy.private`. All that an entry can put into a set is its *inflow*.
 """
 
 from __future__ import annotations
@@ -39,11 +39,18 @@ if TYPE_CHECKING:
 _ALL: Final[dict[int, Spans]] = {4: ((0, 2**32 - 1),), 6: ((0, 2**128 - 1),)}
 
 
+class Opener(NamedTuple):
+    """An endpoint with one of its entries, which stands for all that reach the same addresses."""
+
+    endpoint: Endpoint
+    entry: Rule
+
+
 class Leak(NamedTuple):
-    """A denial, with an endpoint whose lookups can put its addresses into a set."""
+    """A denial, with an entry of another endpoint whose lookups can put its addresses into a set."""
 
     denial: Rule
-    filler: Endpoint
+    opener: Opener
     set_name: str
 
 
@@ -69,7 +76,7 @@ def leaks(
 
 
 def _leaks_of(denial: Access, endpoint: Endpoint, opening: _Opening, inflows: _Inflows) -> Iterator[Leak]:
-    by_filler, of_all = inflows.of(opening)
+    by_opener, of_all = inflows.of(opening)
     if not _overlap(_addresses(denial.peers, opening.version), of_all):
         return
     blamed = set()  # One line of a list stands for all.
@@ -77,12 +84,11 @@ def _leaks_of(denial: Access, endpoint: Endpoint, opening: _Opening, inflows: _I
         entry, denied = (part.rule.policy, part.rule.path), _addresses(part.peers, opening.version)
         if entry in blamed or not _overlap(denied, of_all):
             continue
-        others = (
-            each for each, inflow in by_filler.items() if each is not endpoint and _overlap(denied, inflow)
-        )
-        if filler := next(others, None):
-            blamed.add(entry)
-            yield Leak(part.rule, filler, opening.set_name)
+        for opener, inflow in by_opener.items():
+            if opener.endpoint is not endpoint and _overlap(denied, inflow):
+                blamed.add(entry)
+                yield Leak(part.rule, opener, opening.set_name)
+                break
 
 
 class _Inflows:
@@ -90,16 +96,16 @@ class _Inflows:
 
     def __init__(self, config: Config, table: EndpointTable, policy: Policy) -> None:
         self._config, self._table, self._policy = config, table, policy
-        self._known: dict[_Opening, tuple[dict[Endpoint, Spans], Spans]] = {}
+        self._known: dict[_Opening, tuple[dict[Opener, Spans], Spans]] = {}
 
-    def of(self, opening: _Opening) -> tuple[dict[Endpoint, Spans], Spans]:
-        """Return the inflow of each endpoint that fills a set, and that of all together."""
+    def of(self, opening: _Opening) -> tuple[dict[Opener, Spans], Spans]:
+        """Return the inflow of each entry that fills a set, and that of all together."""
         if opening not in self._known:
-            fillers = (
-                each for each in self._examples if opening.set_name in self._policy.selection(each).sets
-            )
-            by_filler = {each: self._inflow(each, opening) for each in fillers}
-            self._known[opening] = by_filler, spans.union(chain.from_iterable(by_filler.values()))
+            by_opener: dict[Opener, Spans] = {}
+            for endpoint in self._examples:
+                if opening.set_name in self._policy.selection(endpoint).sets:
+                    by_opener.update(self._inflows(endpoint, opening))
+            self._known[opening] = by_opener, spans.union(chain.from_iterable(by_opener.values()))
         return self._known[opening]
 
     @cached_property
@@ -110,22 +116,20 @@ class _Inflows:
             {(selection(each), governs(firewall, each)): each for each in self._table.endpoints}.values()
         )
 
-    def _inflow(self, endpoint: Endpoint, opening: _Opening) -> Spans:
+    def _inflows(self, endpoint: Endpoint, opening: _Opening) -> Iterator[tuple[Opener, Spans]]:
         # Entries with the same `cidrs` reach the same addresses.
-        kinds: set[tuple[tuple[Network, ...], bool]] = set()
+        examples: dict[tuple[tuple[Network, ...], bool], Rule] = {}
         for statement in self._policy.selection(endpoint).statements:
             for _, grant in parts(statement.grants):
                 if self._opens(grant, opening):
-                    kinds.add((grant.cidrs, grant.only_sets))
+                    examples.setdefault((grant.cidrs, grant.only_sets), grant.rule)
 
         kept_out = self._kept_out(endpoint, opening)
-        inflow: list[spans.Span] = []
-        for cidrs, only_sets in kinds:
+        for (cidrs, only_sets), entry in examples.items():
             private = _spans((*cidrs, *self._config.policy.private), opening.version)
             reached = spans.union((*_PUBLIC[opening.version], *private))
             # No denial applies to the entries of a policy with `mode: sets`.
-            inflow += reached if only_sets else spans.subtract(reached, kept_out)
-        return spans.union(inflow)
+            yield Opener(endpoint, entry), reached if only_sets else spans.subtract(reached, kept_out)
 
     def _opens(self, grant: Grant, opening: _Opening) -> bool:
         if opening.set_name not in grant.sets:

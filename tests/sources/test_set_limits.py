@@ -84,9 +84,12 @@ def test_a_denial_is_flawed_if_another_client_can_put_its_network_into_the_set(
 ):
     found = [flaw.problem for flaw in flaws.of(*sharing(denied, other, settings))]
     assert [(each.file, each.path) for each in found] == [("tv.yaml", "deny[0]")] * is_flaw
-    assert all(
-        f"a lookup of default/pc can open this through the shared set {SHARED}" in str(each) for each in found
-    )
+    assert all(f"can open this through the shared set {SHARED}" in str(each) for each in found)
+
+
+def test_the_error_of_a_shared_set_names_the_entry_that_opens_the_network():
+    (flaw,) = flaws.of(*sharing("10.0.0.0/8", "allow:\n- pc.example.com\n- nas.lan"))
+    assert "a lookup of default/pc, such as for nas.lan in pc.yaml:5" in flaw.problem.message
 
 
 def test_the_flaw_belongs_to_the_denial_so_further_names_and_clients_add_none():
