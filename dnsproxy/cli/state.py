@@ -187,6 +187,7 @@ def endpoints_add(
 
     An ADDRESS is an IP address, a network, or a MAC address for a machine with any IP address.
     The policies that select its labels apply from its first packet. It survives a restart.
+    If no policy mentions any of its labels, the command fails, and changes nothing.
     """
     namespace, _, own = name.rpartition("/")
     macs = [each for each in addresses if _is_mac(each)]

@@ -1,5 +1,6 @@
 """The real router of policies/machine_walk.py: two bridges, a repeater, and a link without ARP."""
 
+import json
 import socket
 from contextlib import contextmanager, suppress
 
@@ -10,7 +11,7 @@ import dns.query
 from dnsproxy.demo.lab import Lab
 from dnsproxy.errors import DnsproxyError
 from helpers.patience import PATIENCE, wait_for
-from helpers.policies.machine_walk import LINKS, NAMES, TUNNEL
+from helpers.policies.machine_walk import LINKS, NAMES, TUNNEL, policy_document
 from helpers.router.home import UNUSED_PORTS, UPSTREAM, Home
 
 REPEATER = "02:00:00:00:00:99"
@@ -154,7 +155,14 @@ class TwoLinks(Home):
         self.start()
 
     def add(self, name, clients):
-        assert "added" in self.run("endpoints", "add", name, *clients, "--label", f"app={name}")
+        """Add an endpoint before its policy exists. Meanwhile, one of another namespace has its label."""
+        stand_in = policy_document(name, {"deny": ["unused.test"]})
+        stand_in["metadata"]["namespace"] = "unused"
+        (self.policies / ".new").write_text(json.dumps(stand_in))
+        (self.policies / ".new").rename(self.policies / "stand-in.yaml")
+        self._written.add("stand-in.yaml")  # The next edit removes it.
+        self.admin("POST", "/v1/reload")
+        assert f"{name} added" in self.run("endpoints", "add", name, *clients, "--label", f"app={name}")
 
     def remove(self, name):
         assert "removed" in self.run("endpoints", "remove", name)

@@ -1,0 +1,51 @@
+"""Recognises the mistyped labels of an endpoint that is added by a command, which would leave it free.
+
+A selector *mentions* a label if it has the label's key with its value, also under `NotIn`, or if it asks only
+whether that key exists. One mentioned label is enough, since the others may just describe the endpoint.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.rules.statements import labels_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.fields import Requirement
+    from dnsproxy.rules.statements import Labels, Statement
+
+_EXAMPLES: Final = 5
+
+
+def about_labels(endpoint: Endpoint, stated: Iterable[Statement]) -> str:
+    """Return an error if an endpoint has labels and no selector mentions any of them, or else ""."""
+    implied = labels_of(replace(endpoint, labels={}))  # Every endpoint has its name and its namespace.
+    own = {key: values for key, values in labels_of(endpoint).items() if key not in implied}
+    # The policies of a cluster or of a container select only the endpoints of their own source.
+    usable = (statement for statement in stated if statement.source in ("files", endpoint.source))
+    terms = [term for statement in usable for term in statement.requirements]
+    if not own or any(_mentions(term, own) for term in terms):
+        return ""
+
+    written = " or ".join(f"{key}={value}" for key, value in endpoint.labels.items())
+    known = {f"{term.key}={value}" for term in terms for value in term.values or ()}
+    # Those with one of its keys come first, since the mistake is usually in the value.
+    examples = sorted(
+        (label for label in known if not label.startswith("reserved:")),
+        key=lambda label: (label.partition("=")[0] not in own, label),
+    )
+    hint = f" (the policies have {', '.join(examples[:_EXAMPLES])})" if examples else ""
+    return (
+        f"no selector of a policy mentions {written}{hint}: correct the label, or write its policy first. "
+        "A client that needs no policy of its own is added without labels"
+    )
+
+
+def _mentions(term: Requirement, labels: Labels) -> bool:
+    if term.operator in ("Exists", "DoesNotExist"):
+        return term.key in labels
+    return any(value in labels.get(term.key, ()) for value in term.values or ())

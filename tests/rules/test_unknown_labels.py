@@ -1,0 +1,48 @@
+"""An added endpoint needs a label that some selector mentions."""
+
+import pytest
+from helpers.router.home import document
+
+from dnsproxy.rules.loading import load
+from dnsproxy.rules.unknown_labels import about_labels
+from dnsproxy.sources.api import read_endpoint
+
+
+def term(key, operator, *values):
+    return {
+        "matchExpressions": [{"key": key, "operator": operator, **({"values": values} if values else {})}]
+    }
+
+
+def error_for(labels, selector):
+    text = document("EgressPolicy", "p", endpointSelector=selector, allow=["a.test"])
+    _, policy = load([("p.yaml", text)])
+    added = {"apiVersion": "dnsproxy/v1", "kind": "Endpoint", "spec": {"addresses": ["10.1.0.7"]}}
+    endpoint = read_endpoint(added | {"metadata": {"name": "job", "labels": labels}})
+    return about_labels(endpoint, policy.statements)
+
+
+@pytest.mark.parametrize(
+    ("labels", "selector", "is_refused"),
+    [
+        ({"app": "ci"}, {"matchLabels": {"app": "ci"}}, False),
+        ({"app": "ci"}, {"matchLabels": {"k8s:app": "ci"}}, False),
+        ({"app": "ci", "build": "7"}, {"matchLabels": {"app": "ci"}}, False),
+        ({"app": "ci"}, term("app", "NotIn", "tv", "ci"), False),
+        ({"free": "yes"}, term("free", "DoesNotExist"), False),
+        ({"device": "tv"}, term("device", "Exists"), False),
+        ({}, {"matchLabels": {"app": "ci"}}, False),
+        ({"app": "cl"}, {"matchLabels": {"app": "ci"}}, True),
+        ({"ap": "ci"}, {"matchLabels": {"app": "ci"}}, True),
+        ({"app": "cl"}, term("app", "NotIn", "ci"), True),
+        ({"devise": "tv"}, term("device", "Exists"), True),
+        ({"app": "cl"}, {"matchLabels": {"io.kubernetes.pod.namespace": "default"}}, True),
+    ],
+)
+def test_only_labels_that_no_selector_mentions_are_refused(labels, selector, is_refused):
+    assert bool(error_for(labels, selector)) == is_refused
+
+
+def test_the_error_shows_the_labels_that_would_work():
+    error = error_for({"role": "cl"}, {"matchLabels": {"app": "job", "role": "ci"}})
+    assert "mentions role=cl (the policies have role=ci, app=job)" in error
