@@ -10,7 +10,7 @@ from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar, cast
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Iterator, Sequence
+    from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 
     from dnsproxy.wire.addresses import Network
 
@@ -20,6 +20,7 @@ _C = TypeVar("_C", bound=Client)
 
 FILE_PREFIX: Final = "file:"
 _MACHINE_PREFIX: Final = "machine:"
+_ADDITION_PREFIX: Final = "adds-to:"
 _is_mac: Final = re.compile(r"[0-9a-fA-F]{2}(?::[0-9a-fA-F]{2}){5}").fullmatch
 
 
@@ -82,7 +83,12 @@ def named_machines(selectors: Iterable[Iterable[str]]) -> frozenset[Client]:
     return frozenset(machines)
 
 
-# Saved policies have the results of the next four functions in their selectors, so the spelling is fixed.
+def are_additions(values: Collection[str]) -> bool:
+    """Tell whether there are values of `reserved:client`, and each is an `addition_value`."""
+    return bool(values) and all(value.startswith(_ADDITION_PREFIX) for value in values)
+
+
+# Saved policies have the results of the next five functions in their selectors, so the spelling is fixed.
 
 
 def as_text(client: Client) -> str:
@@ -95,6 +101,11 @@ def as_text(client: Client) -> str:
 def file_value(name: str) -> str:
     """Return the value of `reserved:client` for all machines that get the short file with this name."""
     return FILE_PREFIX + name
+
+
+def addition_value(name: str) -> str:
+    """Return the value for the same machines as `file_value`, by which a policy only adds names to them."""
+    return _ADDITION_PREFIX + name
 
 
 def only_value(client: Client) -> str:

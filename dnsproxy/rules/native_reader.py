@@ -10,7 +10,7 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from dnsproxy.rules import unmatched
-from dnsproxy.rules.clients import Clients
+from dnsproxy.rules.clients import Clients, are_additions
 from dnsproxy.rules.documents import Allow, Deny, EgressPolicy, ShortSpec
 from dnsproxy.rules.fields import EVERY_PORT, Check, CheckedPorts, PortRange
 from dnsproxy.rules.grants import Grant
@@ -94,6 +94,8 @@ def native_statement(source: Object, policy: EgressPolicy, lists: Lists | None =
 
     # The names under both `allow` and `resolve` may be queried, but only `allow` opens connections.
     statement.sets = policy.sets
+    # A name that is saved for a block list must neither restrict its free machines, nor start their audit.
+    statement.default_deny = not are_additions(statement.named_clients)
     names: list[tuple[Pattern, Rule]] = []
     for key, entries in (("allow", spec.allow), ("resolve", spec.resolve)):
         if not entries:

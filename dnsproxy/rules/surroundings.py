@@ -29,6 +29,7 @@ from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.rules.clients import (
+    addition_value,
     as_text,
     enclosing,
     file_value,
@@ -109,6 +110,10 @@ class ClientDirectory:
             self._values[client] = {as_text(client), *(file_value(file.name) for file in listing)}
         if selectors:
             self._share_named_clients(shortest_files)
+            for client, listing in self._files.items():
+                self._values[client] |= self._selectors.keys() & {
+                    addition_value(file.name) for file in listing
+                }
             for client in self.holders:
                 if (value := only_value(client)) in self._selectors:
                     self._values.setdefault(client, set()).add(value)

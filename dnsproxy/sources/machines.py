@@ -15,7 +15,7 @@ import asyncio
 import time
 from collections import Counter
 from contextlib import suppress
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.linux import routes, rtnetlink
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Container, Mapping, Sequence
 
     from dnsproxy.linux.neighbours import Neighbours
+    from dnsproxy.rules.clients import Client
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.snapshot import ServerMachine
@@ -72,6 +73,7 @@ class Machines:
         self.neighbours_changed = asyncio.Event()
         self.on_new_owner: Callable[[bytes], None] = lambda _address: None
         self.on_sighting: Callable[[], None] = lambda: None  # A machine of a file or Endpoint has shown up.
+        self.granted: frozenset[Client] = frozenset()  # `on_sighting` also hears when these change hands.
         self._neighbours: Neighbours | None = None
         self._routes: list[routes.InsideRoute] | None = None  # once they are read
         self.locator = Locator(inside, memory.whereabouts, self.macs, self._entries_of)
@@ -109,7 +111,10 @@ class Machines:
         self.news.set()
         self.on_new_owner(address)
         # Nobody is told while the table is read for the first time, which is during a change of the rules.
-        if self.locator.note_change(address) and self._neighbours is not None:
+        is_urgent = self.locator.note_change(address) or (
+            self.granted and ip_network(address) in self.granted
+        )
+        if is_urgent and self._neighbours is not None:
             self._report_sighting()
 
     def _report_sighting(self) -> None:

@@ -81,7 +81,7 @@ class Reach(NamedTuple):
         mac = from_text(self.mac) if self.mac else machine
         if not isinstance(mac, bytes) or (mac in listed_macs) == (mac == machine):
             return self
-        in_ipv4 = [each for each, other in neighbours.items() if other == mac and len(each) == _IPV4_SIZE]
+        in_ipv4 = _ipv4_addresses(mac, neighbours)
         if len(in_ipv4) > 1:  # The MAC address may be that of a repeater, with other machines behind it.
             return self
         if mac in listed_macs:
@@ -90,11 +90,22 @@ class Reach(NamedTuple):
             return self
         return self._replace(machine=addresses.to_text(in_ipv4[0]), mac=as_text(mac), is_inferred=True)
 
+    def at_present_address(self, neighbours: Mapping[bytes, bytes]) -> Reach:
+        """Return the reach with the IPv4 address that its machine has now, if the user has not named one."""
+        if not self.is_inferred or ":" in self.machine:  # One that is known by IPv6 stays so.
+            return self
+        in_ipv4 = _ipv4_addresses(bytes.fromhex(self.mac.replace(":", "")), neighbours)
+        return self._replace(machine=addresses.to_text(in_ipv4[0])) if len(in_ipv4) == 1 else self
+
     @classmethod
     def of_file(cls, file: Statement) -> Reach:
         """Return the reach of a grant for a short file."""
         assert file.clients is not None
         return cls(file=file.name, listed=tuple(map(as_text, file.clients.machines)))
+
+
+def _ipv4_addresses(mac: bytes, neighbours: Mapping[bytes, bytes]) -> list[bytes]:
+    return [address for address, other in neighbours.items() if other == mac and len(address) == _IPV4_SIZE]
 
 
 def frees(name: str) -> bool:

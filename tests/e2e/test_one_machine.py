@@ -141,7 +141,10 @@ def test_one_machine_of_a_restricted_network_is_audited_and_learned(router, has_
 
 def test_the_audit_of_a_network_reaches_a_machine_with_a_saved_name_and_says_where_its_record_is(router):
     restrict_network(router, has_own_rules=False)
-    assert router.save(TV.address(), B)
+    assert who_gets(router, A) == ["tv", "pc"]
+    assert "it is saved for the address 10.1.0.5" in router.run("allow", B, "-e", TV.mac, "--save")
+    assert "# this only adds names" in next(router.policies.glob("allowed_*")).read_text()
+    assert "Run `dnsproxy audit 10.1.0.5" in router.run("learn", TV.address())
     assert "10.1.0.5 has a record of its own: run `dnsproxy learn 10.1.0.5" in router.run("audit", "lan")
     assert who_gets(router, C) == ["tv", "pc"]
     assert C in router.run("learn", TV.address())
@@ -215,5 +218,7 @@ def test_a_name_for_a_file_reaches_all_its_restricted_machines_and_an_audit_does
 
 def test_a_name_that_is_saved_for_a_block_list_restricts_nobody(router):
     router.edit({"ads.yaml": short(*LAN, deny=["ads.test"]), "tv.yaml": short(TV.address(), allow=[A])})
-    assert "saved:" in router.run("allow", B, "-e", "ads", "--save")
+    output = router.run("allow", B, "-e", "ads", "--save")
+    assert ("saved:" in output, "only once they are restricted: default/ads" in output) == (True, True)
+    assert "AUDITING" not in router.run("status")
     assert (who_gets(router, B), who_gets(router, C)) == (["tv", "pc"], ["pc"])

@@ -340,3 +340,21 @@ def test_an_audit_ends_when_a_listed_mac_address_would_leave_it_without_effect(r
         router.see(TV, 1, "10.1.0.5", "10.1.0.6")
         router.edit(LAN | {"tv.yaml": short(TV, allow=["a.test"])})
     assert (router.resolves_at("10.1.0.5", "other.test"), list(router.rules.grants)) == (False, [])
+
+
+def test_a_grant_by_mac_address_moves_with_its_machine_and_never_serves_the_next_holder(router):
+    router.edit(LAN)
+    router.grant(TV, "other.test")
+    router.see(TV, 1, "10.1.0.6")
+    assert [router.resolves_at(each, "other.test") for each in ("10.1.0.5", "10.1.0.6")] == [False, True]
+    with patch.object(router, "settle"):  # The first query comes before the daemon's task has its turn.
+        router.see(PC, 1, "10.1.0.6")
+    assert not router.resolves_at("10.1.0.6", "other.test")
+
+
+def test_names_that_are_saved_for_a_block_list_start_no_audit_of_its_free_machines(router):
+    router.edit({"house.yaml": short(*NETWORK, deny=["ads.test"]), "tv.yaml": short(TV, allow=["a.test"])})
+    paths = {router.save("house", name).path for name in ("first.test", "second.test")}
+    free = router.rules.force.policy.selection(router.endpoint_at("10.1.0.20"))
+    assert (free.restricted, free.audited, len(paths)) == (False, False, 1)
+    assert (who_gets(router, "first.test"), who_gets(router, "other.test")) == (["tv", "pc"], ["pc"])

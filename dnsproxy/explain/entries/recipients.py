@@ -15,7 +15,7 @@ from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.rules.clients import as_text, file_value
+from dnsproxy.rules.clients import addition_value, as_text, file_value
 from dnsproxy.rules.endpoints import CLIENT_LABEL, Endpoint, Surroundings
 from dnsproxy.rules.singling import (
     can_single_out,
@@ -58,13 +58,20 @@ class Recipient(NamedTuple):
         """Return an endpoint whose saved policy would be for exactly this recipient."""
         if self.machine is not None:
             return endpoint_for(self.machine, self.endpoint)
-        if self.file is None or file_value(self.file.name) in self.endpoint.selector_values:
+        if self.file is None:
             return self.endpoint
         assert self.file.clients is not None
         name = self.file.name
-        values = [*dict.fromkeys(map(as_text, self.file.clients.machines)), file_value(name)]
+        around = {file_value(name)}
+        if not self.file.default_deny:  # Some of its machines may be free, and have to stay so.
+            values = [addition_value(name)]
+            around.add(addition_value(name))
+        elif file_value(name) in self.endpoint.selector_values:
+            return self.endpoint
+        else:
+            values = [*dict.fromkeys(map(as_text, self.file.clients.machines)), file_value(name)]
         whole = Endpoint("default", name, {CLIENT_LABEL: ",".join(values)}, (), short_file=name)
-        return replace(whole, surroundings=Surroundings(frozenset([file_value(name)]), ()))
+        return replace(whole, surroundings=Surroundings(frozenset(around), ()))
 
 
 def by_address(

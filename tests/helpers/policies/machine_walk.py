@@ -103,6 +103,24 @@ def has_gift(machine, listings, gift):
     return is_same if is_same == is_at_address else None
 
 
+def is_freed_by(file, machine, listings):
+    """Tell whether the audit of a file frees a restricted machine. None where its endpoint's name decides."""
+    whole, restricting = policies_of(machine, listings)
+    if file not in whole + restricting:
+        return False
+    if machine.mac in file.clients:
+        return None
+    own = max(lists(file, machine.address()))
+    others = [each for each in listings if each is not file]
+    rivals = [length for each in others for length in lists(each, machine.address())]
+    if any(machine.mac in each.clients for each in others) or max(rivals) > own:
+        return False  # It is like a camera with a file of its own.
+    networks = [each for each in file.clients if "." in each]
+    around = (each for each in others if lists(each, machine.address()))
+    is_plain = all(lists(each, network) for each in around for network in networks)
+    return True if is_plain and max(rivals) < own else None
+
+
 # -- the walk
 
 
@@ -268,6 +286,21 @@ class Walk:
             router.end_audits()
             assert not router.resolves(machine, 4, name)
 
+    def audit_file(self, router):
+        listings, restricted = list(self.listings.values()), self._restricted()
+        files = {name: each for name, each in self.listings.items() if not each.is_endpoint}
+        expected = {
+            name: [is_freed_by(each, m, listings) for m in restricted] for name, each in files.items()
+        }
+        if not (effective := [name for name, verdicts in expected.items() if True in verdicts]):
+            return
+        file, name = self.rolls.choice(effective), next(self.new_names)
+        assert router.audit(file)
+        for machine, is_freed in zip(restricted, expected[file], strict=True):
+            assert is_freed in (None, router.resolves(machine, 4, name)), f"{machine} in the audit of {file}"
+        router.end_audits()
+        assert not any(router.resolves(machine, 4, name) for machine in restricted)
+
     def _command_for(self, machine, command):
         """Run a command with one of a machine's addresses. It may be refused only behind the repeater."""
         is_done = command(self.rolls.choice([machine.address(), machine.mac or machine.address()]))
@@ -324,7 +357,9 @@ class Walk:
         for machine in machines:
             own = {name: address for name, (other, address) in self.refused.items() if other is machine}
             at_this_address = {name for name, address in own.items() if address == machine.address()}
-            assert at_this_address <= names_in(router.refusals(machine.address())) <= own.keys(), machine
+            recorded = names_in(router.refusals(machine.address()))
+            assert not at_this_address - recorded, f"{machine} lacks {at_this_address - recorded}"
+            assert recorded <= own.keys(), f"{machine} has {recorded - own.keys()}"
             if machine is machines[number % len(machines)]:  # It takes longer, so the machines take turns.
                 latest = {f"{machine.name}-{number}.why.test"} & own.keys()
                 assert latest <= names_in(router.why(machine.address())) <= own.keys(), machine
@@ -340,6 +375,7 @@ class Walk:
         """Take some steps, and check the result of each. Only a router that gets queries can tell `why`."""
         choices = [self.write_file] * 4 + [self.move] * 3 + [self.write_endpoint] * 2
         choices += [self.remove, self.reorder, self.restart, self.audit, *[self.save, self.grant] * 2]
+        choices += [self.audit_file] * 2
         for _ in range(steps):
             step = self.rolls.choice(choices)
             self.steps.append(step.__name__)

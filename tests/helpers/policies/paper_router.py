@@ -9,8 +9,10 @@ from unittest.mock import patch
 
 from dnsproxy import config
 from dnsproxy.daemon import last_machines
+from dnsproxy.daemon.moves import keeping_addresses
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.entries import recipients, saving
+from dnsproxy.explain.why.why import why
 from dnsproxy.linux import neighbours, routes
 from dnsproxy.rules.clients import from_text
 from dnsproxy.rules.whereabouts import Link
@@ -19,6 +21,7 @@ from dnsproxy.sources.files import load_documents
 from dnsproxy.sources.grants import AUDIT
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.wire import names
+from helpers.commands.admin_world import World
 from helpers.policies.machine_walk import LINKS, TUNNEL, endpoint_document
 
 SETTINGS = (
@@ -171,6 +174,9 @@ class PaperRouter:
         return who
 
     def audit(self, text):
+        if text[0].isalpha() and ":" not in text:  # An audit is never for a whole file.
+            key = self.rules.force.endpoints.named(text).key
+            return self.run(self.rules.grants.add(key, AUDIT, None, 600, "test"))
         return self.grant(text, AUDIT)
 
     def end_audits(self):
@@ -221,10 +227,42 @@ class PaperRouter:
         check(self)
 
 
+class AskedRouter(PaperRouter):
+    """A router whose rules a real exchange follows. Its records stay in memory over a restart."""
+
+    def __init__(self, folder, loop):
+        super().__init__(folder, loop)
+        self.world = World()
+
+    def _follow_rules(self):
+        world, machines = self.world, self.rules.machines
+        world.state.seen.machines.macs = machines.macs
+        world.state.seen.machines.is_shared_mac = machines.shared_macs.__contains__
+        world.now += 1
+        with keeping_addresses(world.exchange, world.plan, world.now):
+            world.enforce(self.rules.force)
+
+    def answers(self, machine, version, name):
+        self._follow_rules()
+        source = ip_address(machine.address(version)).packed
+        self.rules.machines.macs.setdefault(source, b"")  # `Neighbours` finds that it is on no link.
+        self.world.exchange.clients.forget(source)
+        self.world.ask(name, machine.address(version), peer="a socket")
+        return self.resolves(machine, version, name)
+
+    def why(self, address):
+        return str(self.run(why(self.world.state, address)))
+
+    def refusals(self, address):
+        endpoint, state = self.endpoint_at(address), self.world.state
+        entries = state.about_machine(endpoint, ip_address(address).packed).seen.names(endpoint.key)
+        return " ".join(names.to_text(each.name) for each in entries if not each.audited)
+
+
 @contextmanager
-def paper_router(folder):
+def paper_router(folder, kind=PaperRouter):
     loop = asyncio.new_event_loop()
-    router = PaperRouter(folder, loop)
+    router = kind(folder, loop)
     router.links = {number: Link(f"x{number}", prefixes) for number, prefixes in PREFIXES.items()}
     with (
         patch.object(neighbours, "Neighbours", lambda *arguments: PaperNeighbours(router, *arguments)),
