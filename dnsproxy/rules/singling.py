@@ -107,7 +107,8 @@ def single_out(
         if origin.is_host or origin.is_local or origin.managed:
             continue
         if is_one_machine(origin):
-            if values := frozenset(value for machine in own for value in named.get(machine, ())):
+            values = frozenset[str]().union(*(named.get(machine, ()) for machine in own))
+            if values:
                 replacements[origin] = _shared((origin, "whole", values), _selected_as(origin, values))
         elif not macs_of_document(origin):
             made += [endpoint_for(machine, origin, taken, named.get(machine, ())) for machine in own]
