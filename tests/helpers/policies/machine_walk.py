@@ -116,8 +116,8 @@ def is_freed_by(file, machine, listings):
     if any(machine.mac in each.clients for each in others) or max(rivals) > own:
         return False  # It is like a camera with a file of its own.
     networks = [each for each in file.clients if "." in each]
-    around = (each for each in others if lists(each, machine.address()))
-    is_plain = all(lists(each, network) for each in around for network in networks)
+    # If different listings are around its clients, the file has parts, and only one of them has its name.
+    is_plain = all(len({bool(lists(each, network)) for network in networks}) == 1 for each in others)
     return True if is_plain and max(rivals) < own else None
 
 
