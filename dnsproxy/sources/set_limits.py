@@ -62,7 +62,7 @@ def unenforced(
     `read_by_rules` are the keys of the endpoints whose sets a rule in the kernel is known to use.
     """
     outside = _outside_firewall(config, table, policy, read_by_rules)
-    leaks = shared_denials.leaks(config, table, policy, outside)
+    leaks = shared_denials.leaks(config, table, policy, outside, policy.timed)
     errors = {leak.denial: _at(leak.denial, _about_leak(leak)) for leak in leaks}
     for endpoint in outside:
         # Without a named set, such an entry opens nothing. name_checks.py reports that for a sidecar.
@@ -73,6 +73,16 @@ def unenforced(
             for rule, opener in _open_denials(config, policy, endpoint):
                 errors[rule] = _at(rule, _about_denied_ports(opener))
     return errors
+
+
+def opened_by_grant(
+    config: Config, table: EndpointTable, policy: Policy, timed: shared_denials.TimedByKey
+) -> shared_denials.Leak | None:
+    """Return a denial that holds now, but that some further timed grants would open through a shared set."""
+    outside = _outside_firewall(config, table, policy)
+    known = {leak.denial for leak in shared_denials.leaks(config, table, policy, outside, policy.timed)}
+    with_grants = shared_denials.leaks(config, table, policy, outside, timed)
+    return next((leak for leak in with_grants if leak.denial not in known), None)
 
 
 def _is_admitted_by_sets(config: Config, policy: Policy, endpoint: Endpoint) -> bool:

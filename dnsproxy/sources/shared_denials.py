@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from functools import cached_property
 from itertools import chain, product
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dnsproxy.namemanager.elements import named_set
 from dnsproxy.rules.listed import parts
@@ -25,17 +25,18 @@ from dnsproxy.util import spans
 from dnsproxy.wire.addresses import NON_PUBLIC
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Mapping
 
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.fields import PortRange
     from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.peers import Access, Peers, Rule
-    from dnsproxy.rules.policy import Policy
+    from dnsproxy.rules.policy import Policy, Timed
     from dnsproxy.util.spans import Spans
     from dnsproxy.wire.addresses import Network
 
+TimedByKey: TypeAlias = "Mapping[str | None, tuple[Timed, ...]]"  # as `Policy.grant` takes them
 _ALL: Final[dict[int, Spans]] = {4: ((0, 2**32 - 1),), 6: ((0, 2**128 - 1),)}
 
 
@@ -63,10 +64,10 @@ class _Opening(NamedTuple):
 
 
 def leaks(
-    config: Config, table: EndpointTable, policy: Policy, outside: Iterable[Endpoint]
+    config: Config, table: EndpointTable, policy: Policy, outside: Iterable[Endpoint], timed: TimedByKey
 ) -> Iterator[Leak]:
     """Yield the leaks in the denials of some endpoints that are `outside` our firewall."""
-    inflows = _Inflows(config, table, policy)
+    inflows = _Inflows(config, table, policy, timed)
     for endpoint in outside:
         denials = policy.connections(endpoint).denied_in_sets
         set_names = admitting_sets(policy, endpoint) if denials else ()
@@ -94,8 +95,8 @@ def _leaks_of(denial: Access, endpoint: Endpoint, opening: _Opening, inflows: _I
 class _Inflows:
     """Computes each inflow once, since many endpoints may share a set and each have a denial."""
 
-    def __init__(self, config: Config, table: EndpointTable, policy: Policy) -> None:
-        self._config, self._table, self._policy = config, table, policy
+    def __init__(self, config: Config, table: EndpointTable, policy: Policy, timed: TimedByKey) -> None:
+        self._config, self._table, self._policy, self._timed = config, table, policy, timed
         self._known: dict[_Opening, tuple[dict[Opener, Spans], Spans]] = {}
 
     def of(self, opening: _Opening) -> tuple[dict[Opener, Spans], Spans]:
@@ -110,19 +111,21 @@ class _Inflows:
 
     @cached_property
     def _examples(self) -> list[Endpoint]:
-        """One endpoint for all that have the same policies, and are on the same side of our firewall."""
-        firewall, selection = self._config.firewall, self._policy.selection
-        return list(
-            {(selection(each), governs(firewall, each)): each for each in self._table.endpoints}.values()
-        )
+        """One endpoint for all that have the same policies and grants, on one side of our firewall."""
+        by_kind: dict[object, Endpoint] = {}
+        for endpoint in self._table.endpoints:
+            own_grants = endpoint.key if endpoint.key in self._timed else None
+            is_governed = governs(self._config.firewall, endpoint)
+            by_kind[self._policy.selection(endpoint), own_grants, is_governed] = endpoint
+        return list(by_kind.values())
 
     def _inflows(self, endpoint: Endpoint, opening: _Opening) -> Iterator[tuple[Opener, Spans]]:
         # Entries with the same `cidrs` reach the same addresses.
         examples: dict[tuple[tuple[Network, ...], bool], Rule] = {}
-        for statement in self._policy.selection(endpoint).statements:
-            for _, grant in parts(statement.grants):
-                if self._opens(grant, opening):
-                    examples.setdefault((grant.cidrs, grant.only_sets), grant.rule)
+        lasting = (parts(statement.grants) for statement in self._policy.selection(endpoint).statements)
+        for _, grant in chain(*lasting, self._timed.get(endpoint.key, ())):
+            if self._opens(grant, opening):
+                examples.setdefault((grant.cidrs, grant.only_sets), grant.rule)
 
         kept_out = self._kept_out(endpoint, opening)
         for (cidrs, only_sets), entry in examples.items():

@@ -235,6 +235,29 @@ def test_a_grant_survives_a_restart_and_leaves_the_set_at_its_end(site):
     assert not reaches(site, NEW)
 
 
+def test_no_grant_opens_what_is_denied_to_another_client_of_the_set(site):
+    def refusal(*words):
+        return site.dnsproxy(*words, "--config", site.config, check=False).stderr
+
+    head, denial = f'set: "{SET}"\nallow: []\n', f"deny: [{NEW}]\n"
+    television = site.policies / "tv.yaml"
+    television.write_text(f"clients: [10.1.0.5]\n{head}{denial}")
+    start(site, f"clients: [host]\n{head}")
+    for command in ["allow", "new.example.com", "-e", "host", "--for", "1h"], ["audit", "host"]:
+        assert "tv.yaml:4 denies to another client" in refusal(*command)
+    assert not works(site, "new")
+
+    # A denial that comes during a grant applies, but it does not hold until that has ended.
+    television.write_text(f"clients: [10.1.0.5]\n{head}")
+    site.admin("POST", "/v1/reload")
+    run(site, "dnsproxy allow new.example.com -e host --for 1h")
+    television.write_text(f"clients: [10.1.0.5]\n{head}{denial}")
+    site.admin("POST", "/v1/reload")
+    assert "through the shared set" in str(site.admin("GET", "/v1/status")["findings"])
+    site.admin("DELETE", "/v1/grants/1")
+    assert "through the shared set" not in str(site.admin("GET", "/v1/status")["findings"])
+
+
 def test_the_set_of_a_single_entry_is_not_taken(site):
     start(site, f'{HEAD}  allow:\n  - {{name: old.example.com, set: "{SET}"}}\n')
     assert "none of your sets" in run(site, proposed(why(site, "new.example.com"), "save"))
