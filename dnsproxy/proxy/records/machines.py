@@ -103,10 +103,6 @@ class MachineRecord:
             oldest_first = sorted(refusals.items(), key=lambda item: item[1].last)
             self.refusals = dict(oldest_first[-(kept // _NAMES_PER_REFUSAL) :])
 
-    def has(self, subject: Subject) -> bool:
-        """Tell whether the machine has asked for a name, or has tried a connection against its policy."""
-        return subject in self.asked or subject in self.refusals
-
     def may_share_machine(self, other: MachineRecord) -> bool:
         """Tell whether nothing proves that another record is of another machine."""
         are_both_ipv4 = len(self.address) == len(other.address) == _IPV4_SIZE
@@ -170,14 +166,6 @@ class MachineRecords:
             holders.remove(record)
             holders.append(record)
         return record
-
-    def of_former_holders(self, address: bytes) -> list[MachineRecord]:
-        """Return the records of the other machines that have had a packed IP address, in both IP versions."""
-        present, found = self.at(address), []
-        for holder in self._by_address.get(address, ()):
-            if holder is not present:
-                found += self._by_mac.get(holder.mac, [holder])
-        return found
 
     def of_machine(self, address: bytes) -> list[MachineRecord]:
         """Return the records of the machine that has a packed IP or MAC address, in both IP versions."""
