@@ -66,6 +66,30 @@ def read_saved_for_a_machine(stored):
         yield f"{ip_address(address)} may ask: {verdict.allowed}"
 
 
+def write_saved_for_a_block_list():
+    files = {
+        "policies.d/house.yaml": "clients: [10.0.0.0/8]\ndeny: [ads.test]\n",
+        "policies.d/tv.yaml": f"clients: [{ip_address(FIRST)}]\nallow: []\n",
+    }
+    with _folder(files) as root:
+        loaded, folder = load_documents(_settings(root)), root / "policies.d"
+        texts = {str(path): path.read_text() for path in folder.iterdir()}
+        entries = [(saving.read_entry("saved.test")[0], saving.COMMENT)]
+        house = next(each for each in loaded.policy.statements if each.name == "house")
+        endpoint = Recipient(loaded.endpoints.find(SECOND), file=house).as_endpoint()
+        change = saving.change_for(entries, texts, loaded.policy, endpoint, folder)
+        change.path.write_text(change.after)
+        return _files(root, "policies.d/*")
+
+
+def read_saved_for_a_block_list(stored):
+    loaded = _loaded(stored)
+    yield from read_saved_for_a_machine(stored)
+    for address in FIRST, SECOND:
+        endpoint = loaded.endpoints.find(address)
+        yield f"{ip_address(address)} is restricted: {loaded.policy.restricts(endpoint)}"
+
+
 def write_machines():
     seen, rows, endpoint = Seen(), {}, _loaded(NETWORK).endpoints.find(FIRST)
     seen.machines.macs = {FIRST: MAC}
@@ -94,6 +118,7 @@ FORMATS = {
     "machine": (write_machines, read_machines),
     "grant-reach": (write_reach, read_reach),
     "a saved policy for a machine": (write_saved_for_a_machine, read_saved_for_a_machine),
+    "a saved policy for a block list": (write_saved_for_a_block_list, read_saved_for_a_block_list),
 }
 
 if __name__ == "__main__":
