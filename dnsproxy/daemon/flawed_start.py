@@ -8,6 +8,7 @@ refusal must not leave a client free:
     kids.yaml is new, with `deny: [ads.txt]`     applies, since it has no former version; `status` fails
 
 So an edit is compared with the *baseline*: the former version of each file that has one, and the new files.
+An edit can also span two files, of which only one is refused: see split_edits.py.
 """
 
 from __future__ import annotations

@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.errors import DocumentError, Problem, distinct
 from dnsproxy.rules.clients import as_text
-from dnsproxy.rules.successions import owner_of_network
 from dnsproxy.sources.files import is_enforced, with_former_files
 from dnsproxy.sources.mistakes import missed_clients
 
@@ -108,30 +107,6 @@ def hold_at_start(config: Config, before: Loaded, after: Loaded, beside: Beside)
         others = (problem for problem in result.not_applied if problem.file not in explained)
         return result._replace(not_applied=(*mistakes, *others))
     return result
-
-
-def with_vanished_files(config: Config, before: Loaded, after: Loaded) -> Loaded:
-    """Keep the files that have gone, since a faulty new file may be one of them under another name."""
-    exceptions = {each.key for each in before.endpoints.endpoints if _is_exception(each, before, after)}
-    vanished = {
-        name: file.without(exceptions) for name, file in before.files.items() if name not in after.files
-    }
-    if not vanished:
-        return after
-    result = with_former_files(config, after, before._replace(files=vanished), vanished)
-    message = "is gone, but stays in force until the error is corrected, in case it was only renamed"
-    kept = (Problem(name, 0, 0, "", message) for name in vanished if name in result.files)
-    return result._replace(not_applied=(*after.not_applied, *kept))
-
-
-def _is_exception(endpoint: Endpoint, before: Loaded, after: Loaded) -> bool:
-    """Tell whether a former endpoint would free clients that the valid files restrict."""
-    if is_enforced(before.policy, endpoint):
-        return False
-    owners = [owner_of_network(after.endpoints, prefix) for prefix in endpoint.prefixes]
-    if endpoint.macs:  # Its machine may be in any network.
-        owners += (each for each in after.endpoints.endpoints if each.is_wide)
-    return any(is_enforced(after.policy, owner) for owner in owners if owner)
 
 
 def remembering(beside: Beside) -> Beside:

@@ -15,6 +15,7 @@ from dnsproxy.daemon import last_rules
 from dnsproxy.errors import DocumentError
 from dnsproxy.sources.files import is_enforced, load_documents
 from dnsproxy.sources.held_files import hold_while_running
+from dnsproxy.wire import names
 
 EVERYBODY = document("Endpoint", "everybody", addresses=["0.0.0.0/0"])
 DOMAIN = "apiVersion: dyndns.contrib.strato.com/v1alpha1\nkind: Domain\nspec: [\n"
@@ -193,6 +194,70 @@ def test_a_start_refuses_the_edit_that_breaks_a_denial_in_another_file(site):
         assert site.start().startswith(f"{site.policies}/mail.yaml")
         assert site.restricts("10.0.0.7")
         assert not site.loaded.files[f"{site.policies}/tv.yaml"].content.statements[0].grants
+
+
+def blocking(clients, denied="a.test"):
+    return f"clients: [{clients}]\ndeny: [{denied}]\n"
+
+
+def allowing(clients, allowed="a.test"):
+    return f"clients: [{clients}]\nallow: [{allowed}]\n"
+
+
+TV = document("Endpoint", "tv", addresses=["10.0.0.5"])
+LAN = document("Endpoint", "lan", addresses=["10.0.0.0/24"]) + native("lan", "a.test")
+BLOCK_LIST = document("EgressPolicy", "ads", endpointSelector={"matchLabels": {"app": "tv"}}, deny=["a.test"])
+# Each has the former and the edited text of the file that gives, and then of the one that takes.
+HANDOVERS = {
+    "a removed file": (
+        allowing("10.0.0.5"),
+        None,
+        allowing("10.0.0.6", "b.test"),
+        allowing("10.0.0.5, 10.0.0.6"),
+    ),
+    "a client of a block list": (
+        blocking("10.0.0.4, 10.0.0.5"),
+        blocking("10.0.0.4"),
+        blocking("10.0.0.6"),
+        blocking("10.0.0.5, 10.0.0.6"),
+    ),
+    "a denied name": (
+        blocking("10.0.0.5", "a.test, c.test"),
+        blocking("10.0.0.5", "c.test"),
+        blocking("10.0.0.0/24", "c.test"),
+        blocking("10.0.0.0/24"),
+    ),
+    "a document": (TV + BLOCK_LIST, TV, allowing("10.0.0.6"), blocking("10.0.0.5")),
+    "a label": (
+        TV + BLOCK_LIST,
+        TV.replace("app: tv", "app: x") + BLOCK_LIST,
+        short(OLD),
+        blocking("10.0.0.5"),
+    ),
+    "a new exception": (LAN, LAN + TV, allowing("10.0.0.6"), allowing("10.0.0.5, 10.0.0.6")),
+}
+
+
+@pytest.mark.parametrize("slip", ["resolve: [ads.txt]", "resolve: ["], ids=["flaw", "syntax"])
+@pytest.mark.parametrize("texts", HANDOVERS.values(), ids=HANDOVERS)
+def test_no_file_gives_up_a_restriction_while_another_is_refused(site, texts, slip):
+    def verdicts():
+        view = site.loaded.policy.view(site.loaded.endpoints.find(ip_address("10.0.0.5").packed))
+        return [view.verdict(names.from_text(name)).allowed for name in ("a.test", "b.test")]
+
+    giver, edited_giver, taker, edited_taker = texts
+    site.write(giver=giver, taker=taker)
+    assert site.start() == ""
+    before = verdicts()
+    site.write(giver=edited_giver or "", taker=edited_taker + slip, pc=short("10.9.0.1"))
+    if edited_giver is None:
+        (site.policies / "giver.yaml").unlink()
+    for _ in range(2):
+        error = site.start()
+        assert verdicts() == before
+        assert "taker.yaml" in error
+        assert "giver.yaml" in error
+        assert site.restricts("10.9.0.1")
 
 
 @pytest.mark.parametrize("copy", ["camera", "zebra"])

@@ -31,6 +31,7 @@ FLAWS = {
     "too large": lambda file: file["allow"].extend(MANY_PORTS),
 }
 MISTAKES = [*FLAWS, "error page", "mistyped label"]
+HANDOVERS = ["file", "denial", "allowed name"]  # what moves from old.yaml into the file that gets a flaw
 
 
 class Files:
@@ -41,6 +42,7 @@ class Files:
             name: {"clients": [f"10.0.{number}.1"], "set": [SET], "allow": ["a.test"], "deny": ["ads.test"]}
             for number, name in enumerate(["old.yaml", "tv.yaml", "pc.yaml", "ads.json"])
         }
+        self.short["old.yaml"]["allow"].append("own.test")
         self.label = "job"
         self.comments = 0
 
@@ -49,13 +51,26 @@ class Files:
         file[rolls.choice(["allow", "deny"])].insert(0, rolls.choice(NAMES))
         self.comments = rolls.randrange(3)  # They move all lines.
 
-    def make(self, mistake, rolls):
+    def make(self, mistake, rolls, handovers):
         if mistake == "error page":
             self.short["ads.json"] = {"error": "rate limit"}
         elif mistake == "mistyped label":
             self.label = "jbo"
         else:
-            FLAWS[mistake](self.short[rolls.choice(["tv.yaml", "pc.yaml", "ads.json"])])
+            file = self.short[rolls.choice(["tv.yaml", "pc.yaml", "ads.json"])]
+            if handovers:
+                self._hand_over(handovers.pop(), file)
+            FLAWS[mistake](file)
+
+    def _hand_over(self, what, taker):
+        giver = self.short["old.yaml"]
+        taker["clients"] += giver["clients"]
+        if what == "file":
+            del self.short["old.yaml"]
+            return
+        key, name = ("deny", "ads.test") if what == "denial" else ("allow", "own.test")
+        giver[key].remove(name)
+        taker[key].append(name)
 
     def write(self, folder):
         texts = {name: json.dumps(content, indent=1) for name, content in self.short.items()}
@@ -66,14 +81,16 @@ class Files:
         for name, text in texts.items():
             (folder / ".new").write_text("#\n" * self.comments * name.endswith(".yaml") + text)
             (folder / ".new").replace(folder / name)
+        if "old.yaml" not in texts:
+            (folder / "old.yaml").unlink()
 
 
 def verdicts(loaded):
     """Return whether each client may ask for each name, and how many names it has."""
-    found = []
+    found, asked = [], [*NAMES, "tls.test", "big.test", "own.test"]
     for number in range(5):
         view = loaded.policy.view(endpoint := loaded.endpoints.find(ip_address(f"10.0.{number}.1").packed))
-        found += [view.verdict(names.from_text(name)).allowed for name in (*NAMES, "tls.test", "big.test")]
+        found += [view.verdict(names.from_text(name)).allowed for name in asked]
         found.append([len(each.denials + each.denied_names) for each in loaded.policy.selecting(endpoint)])
     return found
 
@@ -114,11 +131,12 @@ async def test_every_way_in_gives_the_same_verdict_on_an_edit(tmp_path, seed):
     async with serve(path) as daemon, serve(embedded, policies=Policies.from_files(folder)) as program:
         in_force, error = await restart(settings)
         assert error is None
+        handovers = rolls.sample(HANDOVERS, len(HANDOVERS))
         edits = [*rolls.sample(MISTAKES, len(MISTAKES)), None, None]
         for mistake in rolls.sample(edits, len(edits)):
             good = json.dumps(vars(files))
             if mistake:
-                files.make(mistake, rolls)
+                files.make(mistake, rolls, handovers)
             else:
                 files.edit_harmlessly(rolls)
 
