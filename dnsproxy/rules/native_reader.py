@@ -90,7 +90,9 @@ def native_statement(source: Object, policy: EgressPolicy, lists: Lists | None =
     if spec.only_denies:
         # A block list must not cut off endpoints that have no other policy, so it has no default deny.
         # New names must not be added to it either, because the key `allow` would switch default deny on.
-        return replace(statement, default_deny=False, allow_line=0, only_denies=True)
+        return replace(
+            statement, default_deny=False, allow_line=0, only_denies=True, unfilled_sets=policy.sets
+        )
 
     # The names under both `allow` and `resolve` may be queried, but only `allow` opens connections.
     statement.sets = policy.sets

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from dnsproxy.config import Config
     from dnsproxy.errors import Problem
     from dnsproxy.sources.files import Beside, Loaded
+    from dnsproxy.sources.shared_denials import SetsByKey
 
 _FOR_HOST: Final = (
     "an empty selector does not select this host, and there is no other client: write "
@@ -55,6 +56,8 @@ class Site:
     beside_others: Beside = field(default=lambda alone: alone)
     # The keys of the endpoints whose sets `ep.*` a rule in the kernel is known to use.
     read_by_rules: Container[str] = ()
+    # The named sets by which the rules in the kernel are known to admit some endpoints.
+    admitted_by: SetsByKey = field(default_factory=dict)
     # A program that supplies the policies can also add endpoints at any time.
     awaits_endpoints: bool = False
 
@@ -155,8 +158,10 @@ def _selections(loaded: Loaded, *, with_unused: bool = True) -> dict[Selection, 
 def _beyond_sets(case: _Case) -> Iterator[Flaw]:
     if case.site is None:
         return
-    table, policy = case.loaded.endpoints, case.loaded.policy
-    errors = set_limits.unenforced(case.site.config, table, policy, read_by_rules=case.site.read_by_rules)
+    site, table, policy = case.site, case.loaded.endpoints, case.loaded.policy
+    errors = set_limits.unenforced(
+        site.config, table, policy, read_by_rules=site.read_by_rules, admitted_by=site.admitted_by
+    )
     for rule, problem in errors.items():
         # The message names another entry, which may change while the flaw stays.
         # A list stands for its lines, so that its next version is not refused for a flaw that it has already.

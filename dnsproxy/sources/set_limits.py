@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.peers import Connections, Rule
     from dnsproxy.rules.policy import Policy
 
+_FILLERS_SHOWN: Final = 10
 _ADD_TWINS: Final = 'add the lines from "Enforce ports" in docs/sets.md to your rules, and load them'
 _MAY_BE_OPEN: Final = (
     "not enforced here: a set cannot hold all ports but these. To enforce this, write it in your own "
@@ -55,16 +56,21 @@ def notes(config: Config, table: EndpointTable, policy: Policy) -> Iterator[Prob
 
 
 def unenforced(
-    config: Config, table: EndpointTable, policy: Policy, *, read_by_rules: Container[str] = ()
+    config: Config,
+    table: EndpointTable,
+    policy: Policy,
+    *,
+    read_by_rules: Container[str] = (),
+    admitted_by: shared_denials.SetsByKey | None = None,
 ) -> dict[Rule, Problem]:
     """Return an error for each entry that forbids something which the sets would admit.
 
     `read_by_rules` are the keys of the endpoints whose sets a rule in the kernel is known to use.
+    `admitted_by` has the named sets by which such rules are known to admit some endpoints.
     """
-    outside = _outside_firewall(config, table, policy, read_by_rules)
-    leaks = shared_denials.leaks(config, table, policy, outside, policy.timed)
-    errors = {leak.denial: _at(leak.denial, _about_leak(leak)) for leak in leaks}
-    for endpoint in outside:
+    leaks = shared_denials.leaks(config, table, policy, policy.timed, admitted_by or {})
+    errors = {leak.denial: _at(leak.denial, _about_leak(leak)) for _, leak in leaks}
+    for endpoint in _outside_firewall(config, table, policy, read_by_rules):
         # Without a named set, such an entry opens nothing. name_checks.py reports that for a sidecar.
         checked = (grant.rule for grant in _grants(policy, endpoint) if grant.check and grant.sets)
         errors |= {rule: _at(rule, _UNCHECKED) for rule in checked}
@@ -79,10 +85,13 @@ def opened_by_grant(
     config: Config, table: EndpointTable, policy: Policy, timed: shared_denials.TimedByKey
 ) -> shared_denials.Leak | None:
     """Return a denial that holds now, but that some further timed grants would open through a shared set."""
-    outside = _outside_firewall(config, table, policy)
-    known = {leak.denial for leak in shared_denials.leaks(config, table, policy, outside, policy.timed)}
-    with_grants = shared_denials.leaks(config, table, policy, outside, timed)
-    return next((leak for leak in with_grants if leak.denial not in known), None)
+    known = _open_already(config, table, policy)
+    with_grants = shared_denials.leaks(config, table, policy, timed, {})
+    return next((leak for _, leak in with_grants if leak.denial not in known), None)
+
+
+def _open_already(config: Config, table: EndpointTable, policy: Policy) -> set[Rule]:
+    return {leak.denial for _, leak in shared_denials.leaks(config, table, policy, policy.timed, {})}
 
 
 def _is_admitted_by_sets(config: Config, policy: Policy, endpoint: Endpoint) -> bool:
@@ -134,10 +143,13 @@ def _about_denied_ports(opener: Grant) -> str:
 
 def _about_leak(leak: shared_denials.Leak) -> str:
     endpoint, entry = leak.opener
+    fillers = ", ".join(leak.fillers[:_FILLERS_SHOWN])
+    if len(leak.fillers) > _FILLERS_SHOWN:
+        fillers += " and more"
     return (
         f"a lookup of {endpoint.key}, such as for {entry.text} in {entry.place}, can open this "
-        f"through the shared set {leak.set_name}: deny it to all who fill that set, give this policy's "
-        "clients sets of their own, or move this denial into your firewall rules"
+        f"through the shared set {leak.set_name}: deny it in one edit to all who fill that set ({fillers}), "
+        "give this policy's clients sets of their own, or move this denial into your firewall rules"
     )
 
 

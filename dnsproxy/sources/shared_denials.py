@@ -8,6 +8,9 @@ Under the user's rules, a denial only keeps addresses out of the sets when its o
 If example.com leads to 20.1.0.7, a lookup of the PC puts that into the set, and the television can connect.
 Any name can lead to any public address, so the names do not matter. A private address enters a set only
 through `cidrs`, a local name or `policy.private`. All that an entry can put into a set is its *inflow*.
+
+The television's file may name no set, although the rules admit it by one. Only the kernel can tell that, so
+`suspects` yields the connections that `status` has to try there.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from dnsproxy.util import spans
 from dnsproxy.wire.addresses import NON_PUBLIC
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Collection, Iterable, Iterator, Mapping
 
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
@@ -33,10 +36,12 @@ if TYPE_CHECKING:
     from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.peers import Access, Peers, Rule
     from dnsproxy.rules.policy import Policy, Timed
+    from dnsproxy.rules.selection import Selection
     from dnsproxy.util.spans import Spans
     from dnsproxy.wire.addresses import Network
 
 TimedByKey: TypeAlias = "Mapping[str | None, tuple[Timed, ...]]"  # as `Policy.grant` takes them
+SetsByKey: TypeAlias = "Mapping[str, Collection[str]]"  # names of sets, by the keys of endpoints
 _ALL: Final[dict[int, Spans]] = {4: ((0, 2**32 - 1),), 6: ((0, 2**128 - 1),)}
 
 
@@ -53,6 +58,9 @@ class Leak(NamedTuple):
     denial: Rule
     opener: Opener
     set_name: str
+    fillers: tuple[str, ...]  # the keys of all such endpoints, with one for those that are alike
+    address: bytes  # one of the addresses that can be opened
+    ports: tuple[PortRange, ...]  # those that are denied; empty if all are
 
 
 class _Opening(NamedTuple):
@@ -64,32 +72,74 @@ class _Opening(NamedTuple):
 
 
 def leaks(
-    config: Config, table: EndpointTable, policy: Policy, outside: Iterable[Endpoint], timed: TimedByKey
-) -> Iterator[Leak]:
-    """Yield the leaks in the denials of some endpoints that are `outside` our firewall."""
+    config: Config, table: EndpointTable, policy: Policy, timed: TimedByKey, admitted_by: SetsByKey
+) -> Iterator[tuple[Endpoint, Leak]]:
+    """Yield the leaks, each with an endpoint that has the denial.
+
+    `admitted_by` has the sets by which the rules in the kernel are known to admit some endpoints.
+    """
     inflows = _Inflows(config, table, policy, timed)
-    for endpoint in outside:
-        denials = policy.connections(endpoint).denied_in_sets
-        set_names = admitting_sets(policy, endpoint) if denials else ()
-        for denial, name, version in product(denials, set_names, (4, 6)):
+    by_kind: dict[tuple[Selection, frozenset[str]], Endpoint] = {}
+    for endpoint in _with_denials(config, table, policy):
+        by_kind[policy.selection(endpoint), frozenset(admitted_by.get(endpoint.key, ()))] = endpoint
+
+    for (_, of_kernel), endpoint in by_kind.items():
+        set_names = sorted(of_kernel.union(_named_in_files(policy, endpoint)))
+        for denial, name, version in product(policy.connections(endpoint).enforced.denied, set_names, (4, 6)):
             if named_set(config.sets.table, name, version) is not None:
-                yield from _leaks_of(denial, endpoint, _Opening(name, version, denial.ports), inflows)
+                opening = _Opening(name, version, denial.ports)
+                yield from ((endpoint, leak) for leak in _leaks_of(denial, endpoint, opening, inflows))
+
+
+def suspects(config: Config, table: EndpointTable, policy: Policy) -> Iterator[tuple[Endpoint, Leak]]:
+    """Yield the further leaks that there would be if the rules admitted every endpoint by every set."""
+    every_set = dict.fromkeys((each.key for each in _with_denials(config, table, policy)), policy.sets)
+    for endpoint, leak in leaks(config, table, policy, policy.timed, every_set):
+        if leak.set_name not in _named_in_files(policy, endpoint):
+            yield endpoint, leak
+
+
+def _with_denials(config: Config, table: EndpointTable, policy: Policy) -> Iterator[Endpoint]:
+    """Yield the endpoints outside our firewall to which a network is denied, unless there are no sets."""
+    for endpoint in table.endpoints if policy.sets else ():
+        if not governs(config.firewall, endpoint) and policy.connections(endpoint).enforced.denied:
+            yield endpoint
+
+
+def _named_in_files(policy: Policy, endpoint: Endpoint) -> Collection[str]:
+    """Return the sets by which the files show that an endpoint is admitted."""
+    selection = policy.selection(endpoint)
+    if selection.restricted and (admitting := admitting_sets(policy, endpoint)):
+        return admitting
+    # A policy with only `deny` fills no set, so it can have no other reason to name one.
+    return {name for statement in selection.deciding for name in statement.unfilled_sets}
 
 
 def _leaks_of(denial: Access, endpoint: Endpoint, opening: _Opening, inflows: _Inflows) -> Iterator[Leak]:
     by_opener, of_all = inflows.of(opening)
     if not _overlap(_addresses(denial.peers, opening.version), of_all):
         return
+    of_others = {opener: inflow for opener, inflow in by_opener.items() if opener.endpoint is not endpoint}
     blamed = set()  # One line of a list stands for all.
     for part in denial.parts or (denial,):
         entry, denied = (part.rule.policy, part.rule.path), _addresses(part.peers, opening.version)
         if entry in blamed or not _overlap(denied, of_all):
             continue
-        for opener, inflow in by_opener.items():
-            if opener.endpoint is not endpoint and _overlap(denied, inflow):
-                blamed.add(entry)
-                yield Leak(part.rule, opener, opening.set_name)
-                break
+        if openers := [opener for opener, inflow in of_others.items() if _overlap(denied, inflow)]:
+            blamed.add(entry)
+            yield Leak(
+                part.rule,
+                openers[0],
+                opening.set_name,
+                fillers=tuple(sorted({opener.endpoint.key for opener in openers})),
+                address=_address_in_both(denied, of_others[openers[0]], opening.version),
+                ports=() if denial.every_port else denial.ports,
+            )
+
+
+def _address_in_both(some: Spans, others: Spans, version: int) -> bytes:
+    first, last = spans.subtract(some, spans.subtract(some, others))[0]
+    return ((first + last) // 2).to_bytes(4 if version == 4 else 16)
 
 
 class _Inflows:

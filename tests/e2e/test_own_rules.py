@@ -439,3 +439,35 @@ def test_a_cached_name_is_not_fine_if_the_rules_refuse_the_queries_to_all_server
     has_other_server = len(servers) > 1
     assert ("still resolves, but that will not last" in said["answer"]) != has_other_server
     assert ("accept it on port 443/tcp" in said["answer"]) == has_other_server
+
+
+@pytest.mark.parametrize("allow", ["", "allow: []"], ids=["only a denial", "no allowed name"])
+def test_a_denial_fails_if_the_rules_admit_by_a_set_that_its_file_does_not_name(own_site, allow):
+    site, name = own_site, "4#inet#mine#allowed"
+    site.write(listen=["127.0.0.1:53", "10.1.0.1:53"], upstream=sites.asking_the_proxy(site))
+    (site.policies / "endpoints.yaml").unlink()
+    (site.policies / "policy.yaml").write_text(
+        f"clients: [host]\nmode: sets\nset: '{name}'\nallow: [{NAMES[4]}]"
+    )
+    (site.policies / "tv.yaml").write_text(f"clients: [10.1.0.5]\ndeny: [{ALLOWED[4]}]\n{allow}")
+    know_neighbours(site)
+    rules = """table inet mine {
+        set allowed { type ipv4_addr; }
+        chain forward { type filter hook forward priority 0; policy drop; ct state established accept
+            ip daddr @allowed accept; }
+    }"""
+    site.router.run("nft", rules)
+    site.start()
+
+    def leaks():
+        found = [each for each in findings(site) if f"through the shared set {name}" in each["message"]]
+        return [(each["severity"], each["subject"].rpartition("/")[2]) for each in found]
+
+    assert leaks() == [("critical", "tv.yaml")]
+    assert site.router.run("dig", "+short", "@127.0.0.1", NAMES[4]).stdout.split() == [ALLOWED[4]]
+    assert arrives(site, site.client, Probe(ALLOWED[4], 443))
+    assert command(site, "status")[0] == 1
+
+    site.router.run("nft", f"insert rule inet mine forward ip daddr {ALLOWED[4]} drop")
+    assert not arrives(site, site.client, Probe(ALLOWED[4], 443))
+    wait_for(lambda: not leaks(), "the next look at the rules")

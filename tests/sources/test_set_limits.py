@@ -92,6 +92,18 @@ def test_the_error_of_a_shared_set_names_the_entry_that_opens_the_network():
     assert "a lookup of default/pc, such as for nas.lan in pc.yaml:5" in flaw.problem.message
 
 
+def test_the_error_of_a_shared_set_names_all_who_have_to_get_the_denial():
+    host = f"clients: [host]\nset: '{SHARED}'\nallow: [c.example.com]"
+    (flaw,) = flaws.of(*sharing("20.1.0.0/16", "allow: [pc.example.com]", host=host))
+    assert "deny it in one edit to all who fill that set (default/host, default/pc)" in flaw.problem.message
+
+
+def test_a_file_with_only_a_denial_is_flawed_if_it_names_the_shared_set():
+    tv = f"clients: [10.1.0.5]\nset: '{SHARED}'\ndeny: [20.1.0.0/16]"
+    (flaw,) = flaws.of(*sharing("", "allow: [pc.example.com]", tv=tv))
+    assert (flaw.problem.file, flaw.problem.path) == ("tv.yaml", "deny[0]")
+
+
 def test_the_flaw_belongs_to_the_denial_so_further_names_and_clients_add_none():
     site, sound = sharing("20.1.0.0/16", "allow: []")
     _, flawed = sharing("20.1.0.0/16", "allow: [a.example.com]")

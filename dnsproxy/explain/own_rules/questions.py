@@ -9,14 +9,18 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from dnsproxy.explain.own_rules.report import Answer, Report
+from dnsproxy.explain.why.judge import HTTPS
 from dnsproxy.linux import host
+from dnsproxy.namemanager.elements import PROTOCOLS
 from dnsproxy.rules.own_sets import expects_restriction, is_restricted_by_user_sets
+from dnsproxy.sources import shared_denials
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from dnsproxy.errors import Finding
     from dnsproxy.explain.daemon import Daemon
+    from dnsproxy.explain.own_rules.inspection import Suspect
     from dnsproxy.rules.compiled import Flow
     from dnsproxy.rules.endpoints import Endpoint
 
@@ -26,9 +30,27 @@ async def about_everything(daemon: Daemon) -> Report:
     policy = daemon.plan.policy
     concerned = [endpoint for endpoint in daemon.endpoints().endpoints if _rules_decide(daemon, endpoint)]
     restricted = [endpoint for endpoint in concerned if expects_restriction(policy, endpoint)]
-    if not restricted and not any(policy.selection(endpoint).sets for endpoint in concerned):
+    suspects = list(_suspects(daemon))
+    if not (restricted or suspects or any(policy.selection(endpoint).sets for endpoint in concerned)):
         return Report()
-    return await _inspect(daemon, restricted)
+    return await _inspect(daemon, restricted, suspects)
+
+
+def _suspects(daemon: Daemon) -> Iterator[Suspect]:
+    """Yield a connection for each denial that a set may open, although its endpoint does not name the set."""
+    if not daemon.surroundings.has_kernel:
+        return
+    for endpoint, leak in shared_denials.suspects(
+        daemon.files.config, daemon.endpoints(), daemon.plan.policy
+    ):
+        from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
+
+        denied = [(each.protocol, each.first) for each in leak.ports if each.protocol in PROTOCOLS]
+        if denied or not leak.ports:
+            sender, sets = senders.Sender.of(daemon, endpoint), list(daemon.plan.named_sets([leak.set_name]))
+            yield inspection.Suspect(
+                sender, leak.address, denied[0] if denied else HTTPS, leak.set_name, sets
+            )
 
 
 async def about_upstream(daemon: Daemon, endpoint: Endpoint) -> list[Finding]:
@@ -59,11 +81,12 @@ async def about_resolver(daemon: Daemon) -> str:
     return await asyncio.to_thread(lambda: resolver.bypass(daemon.settings, host.read()))
 
 
-async def _inspect(daemon: Daemon, endpoints: Sequence[Endpoint]) -> Report:
+async def _inspect(daemon: Daemon, endpoints: Sequence[Endpoint], suspects: Sequence[Suspect] = ()) -> Report:
     from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
 
     described = [senders.Sender.of(daemon, endpoint) for endpoint in endpoints]
-    return await asyncio.to_thread(inspection.inspect, described, list(daemon.servers()), daemon.settings)
+    servers = list(daemon.servers())
+    return await asyncio.to_thread(inspection.inspect, described, servers, daemon.settings, suspects)
 
 
 def _rules_decide(daemon: Daemon, endpoint: Endpoint) -> bool:

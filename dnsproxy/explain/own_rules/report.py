@@ -60,6 +60,8 @@ class Report:
     endpoints: dict[str, Judgement] = field(default_factory=dict)
     upstream: list[Finding] = field(default_factory=list)
     refuses_daemon: bool = False  # Our own HTTPS connections do not pass by their mark alone.
+    # By the keys of endpoints, the sets that admit them to a denied address although no file says so.
+    admitted_by: dict[str, set[str]] = field(default_factory=dict)
 
     @property
     def faults(self) -> list[Finding]:

@@ -29,7 +29,7 @@ def findings(daemon: Daemon) -> Iterator[Finding]:
     # Of the sets `ep.*`, only the kernel can tell whether the user's rules admit by them.
     judgements = daemon.survey.own_rules.endpoints
     keys = {key for key, each in judgements.items() if any(spec.ours for spec in each.used_sets)}
-    site = replace(site_of(daemon), read_by_rules=keys)
+    site = replace(site_of(daemon), read_by_rules=keys, admitted_by=daemon.survey.own_rules.admitted_by)
     in_force = daemon.files.loaded._replace(endpoints=daemon.endpoints(), policy=daemon.plan.policy)
 
     counts: Counter[str] = Counter()
