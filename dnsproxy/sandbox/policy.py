@@ -51,11 +51,11 @@ def load(options: Options) -> tuple[Contribution, set[str]]:
     own = allowing("allow", endpoint, entries, lists)
     own += _denying(endpoint, options)
     # A command has no former policies to return to. So it runs in spite of a flaw, unless that opens more.
-    if errors := unmatched.lost_denials([*own, *policies]):
+    if errors := [*_of_options(unmatched.lost_denials(own)), *unmatched.lost_denials(policies)]:
         raise DocumentError(errors)
     entries += lists.lines_with_hints()
     notes += lists.notes
-    notes += unmatched.errors(own)
+    notes += _of_options(unmatched.errors(own))
     notes += _loopback_hints(entries, options.host_ports)
     notes += _ping_notes(entries)
     return Contribution((endpoint,), (*own, *policies), errors=tuple(notes)), missing
@@ -129,6 +129,11 @@ def _policy(
         "spec": {"endpointSelector": {}, **entries},
     }
     return statements(documents.read(Document(option, document)), lists=lists)[0]
+
+
+def _of_options(problems: Iterable[Problem]) -> list[Problem]:
+    """Return problems without their paths in the policy that we have made of the options."""
+    return [replace(problem, path="") for problem in problems]
 
 
 def _loopback_hints(entries: Iterable[tuple[str, int, str]], host_ports: Sequence[int]) -> Iterator[Problem]:

@@ -132,6 +132,24 @@ def test_a_failed_reload_leaves_all_files_as_they_were(add_entry, daemon, world,
     assert contents(tmp_path) == before
 
 
+def test_the_daemon_reads_the_restored_file_before_a_refused_save_ends(run, daemon, policy):
+    read, find = [], daemon.find
+
+    def refuse_the_change(method, path):
+        if path.startswith("/v1/reload"):
+            read.append(policy.read_text())
+            daemon.says(
+                "POST /v1/reload",
+                {"error": "reload failed", "faults": ["wrong"]},
+                status=200 if read[-1] == LEARNED else 422,
+            )
+        return find(method, path)
+
+    daemon.find = refuse_the_change
+    assert "nothing was saved" in run(*WRITERS["learn"])[2]
+    assert [text == LEARNED for text in read[-2:]] == [False, True]
+
+
 @pytest.mark.parametrize("writer", WRITERS)
 @pytest.mark.parametrize("broken", ["policies.d/other.yaml", "dnsproxy.yaml", "only-for-the-daemon"])
 def test_an_error_in_another_file_says_that_nothing_was_saved(run, daemon, policy, tmp_path, writer, broken):

@@ -247,8 +247,9 @@ def test_a_deny_list_denies_the_same_names_as_in_the_daemon(tmp_path, line):
 def test_a_denial_that_can_match_nothing_keeps_the_command_from_running(tmp_path, entries, options):
     (tmp_path / "a.list").write_text("a.example\n")
     (tmp_path / "policy.yaml").write_text(f"clients: [host]\n{entries}")
-    with pytest.raises(DocumentError, match=r"is the name of a file|write 0\.0\.0\.0/0"):
+    with pytest.raises(DocumentError, match=r"is the name of a file|write 0\.0\.0\.0/0") as raised:
         sandbox_policy.load(Options(("true",), deny=options, policies=(tmp_path / "policy.yaml",)))
+    assert "spec." not in str(raised.value)
 
 
 def test_an_allowed_entry_that_can_match_nothing_gets_a_note(tmp_path):
@@ -257,3 +258,4 @@ def test_an_allowed_entry_that_can_match_nothing_gets_a_note(tmp_path):
     of_file, of_option = sandbox_policy.load(options)[0].errors
     assert "write {file: ads.txt}" in of_file.message
     assert "write the whole address" in of_option.message
+    assert "spec." not in str(of_option)
