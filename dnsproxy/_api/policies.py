@@ -58,6 +58,7 @@ class Policies:
     _statements: Sequence[Statement]
     _notes: Sequence[Problem]
     _left_out: tuple[Problem, ...]  # why some files were not read as policies
+    _empty_text: str = ""  # the `filename` of the text, if that was empty
     _compiled: dict[Enforcement, Policy]
 
     def __init__(self) -> None:
@@ -85,7 +86,10 @@ class Policies:
     @classmethod
     def from_text(cls, text: str, *, filename: str = "<text>", server_names: bool = False) -> Self:
         """Read documents in YAML or JSON. `filename` appears in errors and in the places of rules."""
-        return cls._from_texts([(filename, text)], [], server_names)
+        policies = cls._from_texts([(filename, text)], [], server_names)
+        if not text.strip():
+            policies._empty_text = filename
+        return policies
 
     @classmethod
     def _from_texts(

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.daemon.resolvconf import server_addresses
 from dnsproxy.linux import host
+from dnsproxy.linux.systemd import has_passed_sockets
 from dnsproxy.sources.flaws import Site
 
 if TYPE_CHECKING:
@@ -17,4 +18,4 @@ def read_site(config: Config) -> Site:
     local = host.read()
     # Only a server behind an inside interface can get its own queries back.
     upstreams = server_addresses(config, local) if config.firewall.inside else ()
-    return Site(config, local, upstreams)
+    return Site(config, local, upstreams, has_socket_unit=has_passed_sockets())

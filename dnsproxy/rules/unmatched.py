@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 # The codes of the errors. The first two are also those of their findings.
 NO_CLIENT: Final = "applies-to-nobody"
 NO_TARGET: Final = "policy-unenforced"
-_LOST_DENIAL: Final = "lost-denial"  # Something stays open that the entry was meant to close.
+LOST_DENIAL: Final = "lost-denial"  # Something stays open that the entry was meant to close.
 
 # No machine has an address with a first byte of zero, but that is how a suffix or an EUI-64 reads.
 _WITHOUT_PREFIX: Final = ip_network("::/8")
@@ -49,7 +49,7 @@ def errors(stated: Iterable[Statement], notes: Iterable[Problem] = ()) -> list[P
 
 def lost_denials(stated: Iterable[Statement]) -> list[Problem]:
     """Return those errors of some policies that leave something open. The others only allow too little."""
-    return [error for error in errors(stated) if error.code == _LOST_DENIAL]
+    return [error for error in errors(stated) if error.code == LOST_DENIAL]
 
 
 def of_endpoint(source: Object) -> Iterator[Problem]:
@@ -75,7 +75,7 @@ def of_policy(source: Object, spec: EgressPolicySpec, files_beside: Container[st
                 (_about_exceptions(entry, files_beside), key != "deny"),
             ):
                 if message:
-                    code = _LOST_DENIAL if denies else NO_TARGET
+                    code = LOST_DENIAL if denies else NO_TARGET
                     yield replace(source.document.problem(path, message), code=code)
 
 
@@ -86,7 +86,7 @@ def of_denials(statement: Statement) -> Iterator[Problem]:
         "toCIDR. If this policy is for a cluster, check it with --kubernetes"
     )
     for rule in (denial.rule for denial in statement.denials if denial.peers.opaque):
-        yield Problem(rule.file, rule.line, rule.column, rule.path, message, _LOST_DENIAL)
+        yield Problem(rule.file, rule.line, rule.column, rule.path, message, LOST_DENIAL)
 
 
 def _of_clients(source: Object, path: Path, clients: Iterable[Client | str]) -> Iterator[Problem]:

@@ -7,9 +7,9 @@
     endpointSelector: {}               the same, with no other client
     clients: [the upstream server]     sends its queries back to it     upstream_loops.py
 
-A flaw can come without an edit, as with a release that looks for it, or with other settings. To refuse the
-policies then would leave their clients free, or without DNS. So one rule holds for all flaws: **`check` and
-`status` fail for each, and every way in refuses an edit that adds one** (mistakes.py).
+A flaw can come without an edit, as with a release that looks for it, or a start with other settings. To
+refuse the policies then would leave their clients free, or without DNS. So one rule holds for all flaws:
+**`check` and `status` fail for each, and every way in refuses an edit that adds one** (mistakes.py).
 
 To tell an added flaw from a moved one, each has an *identity* without its file and line. An edit adds a flaw
 if it leaves more of one identity than it has found. A further check is one more entry of `_CHECKS`.
@@ -58,6 +58,8 @@ class Site:
     read_by_rules: Container[str] = ()
     # The named sets by which the rules in the kernel are known to admit some endpoints.
     admitted_by: SetsByKey = field(default_factory=dict)
+    # A socket unit of any name has given the daemon its sockets, so `listen` does not tell who reaches it.
+    has_socket_unit: bool = False
     # A program that supplies the policies can also add endpoints at any time.
     awaits_endpoints: bool = False
 
@@ -72,6 +74,7 @@ class Flaw(NamedTuple):
     # A dormant flaw is not reported. It shows when its policy loses the last endpoint, and is not new then.
     # Otherwise it would hold up the deletion of that endpoint.
     is_dormant: bool = False
+    leaves_open: bool = False  # A client can reach what the policy was meant to forbid.
 
 
 @dataclass
@@ -95,8 +98,8 @@ def of(site: Site | None, loaded: Loaded, *, is_in_force: bool = False) -> list[
     return [flaw for flaw in _find(_Case(site, loaded, is_in_force=is_in_force)) if not flaw.is_dormant]
 
 
-def added(site: Site, before: Loaded, after: Loaded) -> list[Problem]:
-    """Return the flaws that an edit adds."""
+def added(site: Site, before: Loaded, after: Loaded, former_site: Site | None = None) -> list[Problem]:
+    """Return the flaws that an edit adds. It has a `former_site` if it also changes the settings."""
     former = _selections(before)
     unchanged = {
         selection
@@ -104,7 +107,7 @@ def added(site: Site, before: Loaded, after: Loaded) -> list[Problem]:
         if selection in former and bool(key) == bool(former[selection])
     }
     present = [flaw for flaw in _find(_Case(site, after, unchanged)) if not flaw.is_dormant]
-    known = _find(_Case(site, before, unchanged)) if present else []
+    known = _find(_Case(former_site or site, before, unchanged)) if present else []
     surplus = Counter(flaw.identity for flaw in present)
     surplus.subtract(flaw.identity for flaw in known)
     new = [flaw for flaw in present if surplus[flaw.identity] > 0]
@@ -125,7 +128,8 @@ def _matching_nothing(case: _Case) -> Iterator[Flaw]:
         code = unmatched.NO_CLIENT if problem.code == unmatched.NO_CLIENT else unmatched.NO_TARGET
         # A client is the same whether it stands under `clients` or `addresses`, but an entry is not.
         key = "" if code == unmatched.NO_CLIENT else re.sub(r"\[\d+\]", "", problem.path)
-        yield Flaw(problem, ("matches nothing", key, problem.message), code)
+        leaves_open = problem.code in (unmatched.NO_CLIENT, unmatched.LOST_DENIAL)
+        yield Flaw(problem, ("matches nothing", key, problem.message), code, leaves_open=leaves_open)
 
 
 def _too_large(case: _Case) -> Iterator[Flaw]:
@@ -158,22 +162,28 @@ def _selections(loaded: Loaded, *, with_unused: bool = True) -> dict[Selection, 
 def _beyond_sets(case: _Case) -> Iterator[Flaw]:
     if case.site is None:
         return
-    site, table, policy = case.site, case.loaded.endpoints, case.loaded.policy
+    # The endpoints of the other sources can fill a named set too.
+    loaded = case.with_others if case.loaded.policy.sets else case.loaded
+    site, table, policy = case.site, loaded.endpoints, loaded.policy
     errors = set_limits.unenforced(
         site.config, table, policy, read_by_rules=site.read_by_rules, admitted_by=site.admitted_by
     )
     for rule, problem in errors.items():
         # The message names another entry, which may change while the flaw stays.
         # A list stands for its lines, so that its next version is not refused for a flaw that it has already.
-        yield Flaw(problem, ("beyond the sets", PurePath(rule.file).name if rule.is_listed else rule.text))
+        entry = PurePath(rule.file).name if rule.is_listed else rule.text
+        yield Flaw(problem, ("beyond the sets", entry), leaves_open=True)
 
 
 def _host_by_address(case: _Case) -> Iterator[Flaw]:
     if case.site is None:
         return
-    statements = case.loaded.policy.statements
-    for problem in host_addresses.errors(case.site.config, statements, case.site.host_addresses):
-        yield Flaw(problem, ("host by address", problem.message), unmatched.NO_CLIENT)
+    site, statements = case.site, case.loaded.policy.statements
+    errors = host_addresses.errors(
+        site.config, statements, site.host_addresses, has_socket_unit=site.has_socket_unit
+    )
+    for problem in errors:
+        yield Flaw(problem, ("host by address", problem.message), unmatched.NO_CLIENT, leaves_open=True)
 
 
 def _host_by_empty_selector(case: _Case) -> Iterator[Flaw]:

@@ -41,7 +41,9 @@ def serves_only_host(config: Config) -> bool:
     return is_on_loopback and not (config.has_sources or config.firewall.has_clients)
 
 
-def errors(config: Config, stated: Iterable[Statement], local: Collection[bytes]) -> Iterator[Problem]:
+def errors(
+    config: Config, stated: Iterable[Statement], local: Collection[bytes], *, has_socket_unit: bool = False
+) -> Iterator[Problem]:
     """Yield an error for each short file that applies to nobody. `local` are this host's addresses."""
     of_host = set(map(ip_network, local))
     for statement, clients in _without_host(stated):
@@ -50,7 +52,7 @@ def errors(config: Config, stated: Iterable[Statement], local: Collection[bytes]
             yield replace(
                 statement.place, message=f"applies to nobody, since {reason}: write `clients: [host]`"
             )
-        elif clients.include_any(_LOOPBACK) and _is_out_of_reach(config):
+        elif clients.include_any(_LOOPBACK) and not has_socket_unit and _is_out_of_reach(config):
             yield replace(statement.place, message=f"applies to nobody, since {_ONLY_LOOPBACK}: {_REMEDIES}")
 
 

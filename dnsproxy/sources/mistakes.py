@@ -30,12 +30,14 @@ if TYPE_CHECKING:
     from dnsproxy.sources.files import Beside, Loaded
 
 
-def mistakes_of_edit(site: flaws.Site, before: Loaded, after: Loaded) -> list[Problem]:
-    """Return the errors for which an edit is refused."""
+def mistakes_of_edit(
+    site: flaws.Site, before: Loaded, after: Loaded, former_site: flaws.Site | None = None
+) -> list[Problem]:
+    """Return the errors for which an edit is refused. It has a `former_site` if it changes the settings."""
     errors = dropped(before, after.left_out)
-    if errors or after.policy is before.policy:
+    if errors or (after.policy is before.policy and former_site is None):
         return errors
-    return flaws.added(site, before, after) or missed_clients(before, after, site.beside_others)
+    return flaws.added(site, before, after, former_site) or missed_clients(before, after, site.beside_others)
 
 
 def may_depend_on_former(after: Loaded) -> bool:

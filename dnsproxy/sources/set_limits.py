@@ -90,6 +90,27 @@ def opened_by_grant(
     return next((leak for _, leak in with_grants if leak.denial not in known), None)
 
 
+def about_further_endpoints(
+    config: Config, table: EndpointTable, policy: Policy, grown: EndpointTable
+) -> str:
+    """Return why the further endpoints of a `grown` table would open a denial that holds now, or ""."""
+    known = _open_already(config, table, policy)
+    for endpoint, leak in shared_denials.leaks(config, grown, policy, policy.timed, {}):
+        # A new endpoint is not refused for its own denial, since it would then have no policy at all.
+        if leak.denial not in known and endpoint.key in table.claims:
+            return about_opener(leak)
+    return ""
+
+
+def about_opener(leak: shared_denials.Leak) -> str:
+    """Return why a grant or an endpoint is refused that would bring a leak."""
+    key = leak.opener.endpoint.key
+    return (
+        f"a lookup of {key} could then open what {leak.denial.place} denies to another client of the "
+        f"set {leak.set_name}: deny that to {key} too, or give it sets of its own"
+    )
+
+
 def _open_already(config: Config, table: EndpointTable, policy: Policy) -> set[Rule]:
     return {leak.denial for _, leak in shared_denials.leaks(config, table, policy, policy.timed, {})}
 

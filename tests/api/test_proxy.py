@@ -16,7 +16,7 @@ from helpers.patience import PATIENCE, hold_calls, soon
 from helpers.router.home import document
 from structlog.testing import capture_logs
 
-from dnsproxy import DnsproxyError, DocumentError, Endpoint, Policies, serve
+from dnsproxy import DnsproxyError, DocumentError, Endpoint, Policies, Proxy, serve
 from dnsproxy._api import events as api_events
 from dnsproxy.daemon import clock
 
@@ -168,6 +168,28 @@ async def test_invalid_endpoints_change_nothing(settings, endpoints, message):
         with pytest.raises(DocumentError, match=message):
             await proxy.set_endpoints(endpoints)
         assert await allowed(proxy) == ["one"]
+
+
+async def test_an_empty_text_replaces_no_policies(settings):
+    async with serve(settings, policies=Policies.from_text(""), endpoints=[JOB]) as proxy:
+        await proxy.set_policies(Policies.from_text(""))
+        await proxy.set_policies(Policies.from_text(allowing("two")))
+        with pytest.raises(DocumentError, match="download: is empty"):
+            await proxy.set_policies(Policies.from_text(" \n", filename="download"))
+        assert await allowed(proxy) == ["two"]
+        await proxy.set_policies(Policies.from_text("# no policies"))
+        assert await allowed(proxy) == ["one", "two"]
+
+
+@pytest.mark.parametrize(("key", "is_enforcing"), [("deny", False), ("allow", True)])
+async def test_the_program_sees_a_flaw_that_was_there_at_the_start(settings, monkeypatch, key, is_enforcing):
+    monkeypatch.setattr(Proxy, "state", "enforcing")  # That would take a firewall in the kernel.
+    flawed = Policies.from_text(f"clients: [10.1.0.5]\n{key}: [ads.txt]")
+    async with serve(settings, policies=flawed) as proxy:
+        assert proxy.enforcing == is_enforcing
+        assert ("write {file: ads.txt}" in (proxy.problem or "")) != is_enforcing
+        await proxy.set_policies(Policies.from_text(allowing("two")))
+        assert (proxy.enforcing, proxy.problem) == (True, None)
 
 
 async def test_the_program_cannot_free_a_client_from_the_policy_of_its_file(settings, tmp_path):

@@ -3,6 +3,9 @@
 import asyncio
 import json
 import random
+import socket
+import subprocess
+import sys
 from ipaddress import ip_address
 
 import pytest
@@ -10,7 +13,7 @@ from helpers.commands.program import free_port, run
 from helpers.router.home import document
 from helpers.variants import exhaustive_after
 
-from dnsproxy import DocumentError, Policies, serve
+from dnsproxy import DocumentError, Endpoint, Policies, serve
 from dnsproxy.daemon import last_rules
 from dnsproxy.sources import inputs
 from dnsproxy.wire import names
@@ -158,3 +161,86 @@ async def test_every_way_in_gives_the_same_verdict_on_an_edit(tmp_path, seed):
             # The first restart has stored what it has put in force.
             assert verdicts((await restart(settings))[0]) == verdicts(in_force), mistake
             vars(files).update(json.loads(good))
+
+
+@pytest.fixture
+def shared(tmp_path):
+    """Return the settings file of a television whose denial holds, since nobody else fills its set."""
+    folder, path = tmp_path / "policies.d", tmp_path / "dnsproxy.yaml"
+    folder.mkdir()
+    (folder / "tv.yaml").write_text(f"clients: [10.0.1.1]\nset: '{SET}'\nallow: []\ndeny: [10.9.0.0/24]")
+    settings = {
+        "listen": [f"0.0.0.0:{free_port()}"],
+        "upstream": {"servers": ["127.0.0.1:9"], "mark": 0},
+        "sets": {"backend": "show"},
+        "state": {"directory": "state"},
+        "admin": {"socket": "admin.sock"},
+    }
+    path.write_text(json.dumps(settings))
+    return path
+
+
+async def test_a_reload_refuses_settings_that_add_a_flaw(shared):
+    (shared.parent / "policies.d/pc.yaml").write_text(f"clients: [10.0.2.1]\nset: '{SET}'\nallow: [a.test]")
+    async with serve(shared) as daemon:
+        settings = json.loads(shared.read_text())
+        shared.write_text(json.dumps(settings | {"policy": {"private": ["10.8.0.0/24"]}}))
+        await daemon.reload()
+        shared.write_text(json.dumps(settings | {"policy": {"private": ["10.9.0.0/24"]}}))
+        with pytest.raises(DocumentError, match=r"tv\.yaml.*through the shared set"):
+            await daemon.reload()
+
+
+async def test_neither_an_added_endpoint_nor_its_policy_may_open_a_denial(shared):
+    def write_policy(name):
+        selector = {"matchLabels": {"app": "ci"}}
+        text = document("EgressPolicy", "ci", endpointSelector=selector, set=[SET], allow=[name])
+        (shared.parent / "ci.yaml").write_text(text)
+        (shared.parent / "ci.yaml").replace(shared.parent / "policies.d/ci.yaml")
+
+    write_policy("nas.lan")
+    job = Endpoint("job", addresses=["10.0.2.1"], labels={"app": "ci"})
+    async with serve(shared) as daemon:
+        words = "endpoints", "add", "job", "10.0.2.1", "--label", "app=ci", "--config", shared
+        refused = await asyncio.to_thread(run, *words)
+        assert "tv.yaml:4 denies to another client" in " ".join(refused.stderr.split())
+        with pytest.raises(DocumentError, match="denies to another client"):
+            await daemon.set_endpoints([job])
+
+        write_policy("a.test")
+        await daemon.reload()
+        await daemon.set_endpoints([job])
+        write_policy("nas.lan")
+        with pytest.raises(DocumentError, match="through the shared set"):
+            await daemon.reload()
+
+
+def test_a_daemon_knows_that_a_socket_unit_lets_clients_reach_it(shared):
+    listener = f"127.0.0.1:{free_port()}"
+    shared.write_text(json.dumps(json.loads(shared.read_text()) | {"listen": [listener]}))
+    folder, copy = shared.parent / "policies.d", shared.parent / "copy"
+    (shared.parent / "state").mkdir(mode=0o700)
+    asyncio.run(restart(inputs.settings(shared)))
+    copy.mkdir()
+    everybody = "clients: [0.0.0.0/0]\nallow: [a.test]"
+    (folder / "tv.yaml").write_text(everybody)
+
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as passed:
+        passed.bind(("0.0.0.0", 0))
+        shell = (
+            f'exec 3<&{passed.fileno()}; LISTEN_PID=$$ LISTEN_FDS=1 exec "$0" -m dnsproxy run --config "$1"'
+        )
+        command = ["/bin/bash", "-c", shell, sys.executable, str(shared)]
+        with subprocess.Popen(
+            command, pass_fds=[passed.fileno()], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
+        ) as daemon:
+            try:
+                assert any(b'"ready"' in line for line in daemon.stderr)
+                (folder / "more.yaml").write_text(everybody)
+                (copy / "all.yaml").write_text(everybody)
+                for words in ["status"], ["reload"], ["diff", copy]:
+                    done = run(*words, "--config", shared)
+                    assert "applies to nobody" not in " ".join((done.stdout + done.stderr).split()), words
+                    assert done.returncode != 3, words
+            finally:
+                daemon.terminate()

@@ -21,19 +21,24 @@ _FIX_POLICY: Final = "correct the policy where it is written; if that is a file,
 
 def site_of(daemon: Daemon) -> flaws.Site:
     """Return what the daemon knows of this host. It reads no file."""
-    return flaws.Site(daemon.files.config, daemon.endpoints().host_addresses, daemon.plan.force.dns.upstreams)
+    local, upstreams = daemon.endpoints().host_addresses, daemon.plan.force.dns.upstreams
+    return flaws.Site(daemon.files.config, local, upstreams, has_socket_unit=daemon.files.has_socket_unit)
 
 
-def findings(daemon: Daemon) -> Iterator[Finding]:
-    """Yield a critical finding for each flaw, whichever source its policy has."""
+def in_force(daemon: Daemon) -> list[flaws.Flaw]:
+    """Return the flaws of the policies in force, whichever source they have."""
     # Of the sets `ep.*`, only the kernel can tell whether the user's rules admit by them.
     judgements = daemon.survey.own_rules.endpoints
     keys = {key for key, each in judgements.items() if any(spec.ours for spec in each.used_sets)}
     site = replace(site_of(daemon), read_by_rules=keys, admitted_by=daemon.survey.own_rules.admitted_by)
-    in_force = daemon.files.loaded._replace(endpoints=daemon.endpoints(), policy=daemon.plan.policy)
+    loaded = daemon.files.loaded._replace(endpoints=daemon.endpoints(), policy=daemon.plan.policy)
+    return flaws.of(site, loaded, is_in_force=True)
 
+
+def findings(daemon: Daemon) -> Iterator[Finding]:
+    """Yield a critical finding for each flaw."""
     counts: Counter[str] = Counter()
-    for flaw in {each.problem: each for each in flaws.of(site, in_force, is_in_force=True)}.values():
+    for flaw in {each.problem: each for each in in_force(daemon)}.values():
         kind, problem = flaw.identity[0], flaw.problem
         counts[kind] += 1
         if counts[kind] > _SHOWN:
@@ -41,5 +46,5 @@ def findings(daemon: Daemon) -> Iterator[Finding]:
         if flaw.subject:
             yield Finding(flaw.code, "critical", flaw.subject, problem.message, _FIX_POLICY)
         else:
-            fix = _FIX_FILE if problem.file in in_force.files else _FIX_POLICY
+            fix = _FIX_FILE if problem.file in daemon.files.loaded.files else _FIX_POLICY
             yield Finding(flaw.code, "critical", problem.file, str(problem), fix)

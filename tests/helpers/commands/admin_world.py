@@ -120,6 +120,7 @@ class Files:
         self.config, self.loaded = config, loaded
         self.faults, self.problems, self.needs_restart = {}, [], []
         self.succeeded, self.ended_at = True, 999.0
+        self.has_socket_unit = False
         self.new_sets = set()
         self.reloads = 0
 
