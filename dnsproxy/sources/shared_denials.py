@@ -101,7 +101,9 @@ def suspects(config: Config, table: EndpointTable, policy: Policy) -> Iterator[t
 
 def _with_denials(config: Config, table: EndpointTable, policy: Policy) -> Iterator[Endpoint]:
     """Yield the endpoints outside our firewall to which a network is denied, unless there are no sets."""
-    for endpoint in table.endpoints if policy.sets else ():
+    if not policy.sets:
+        return
+    for endpoint in table.endpoints:
         if not governs(config.firewall, endpoint) and policy.connections(endpoint).enforced.denied:
             yield endpoint
 
@@ -112,7 +114,7 @@ def _named_in_files(policy: Policy, endpoint: Endpoint) -> Collection[str]:
     if selection.restricted and (admitting := admitting_sets(policy, endpoint)):
         return admitting
     # A policy with only `deny` fills no set, so it can have no other reason to name one.
-    return {name for statement in selection.deciding for name in statement.unfilled_sets}
+    return set(chain.from_iterable(statement.unfilled_sets for statement in selection.deciding))
 
 
 def _leaks_of(denial: Access, endpoint: Endpoint, opening: _Opening, inflows: _Inflows) -> Iterator[Leak]:
@@ -125,16 +127,14 @@ def _leaks_of(denial: Access, endpoint: Endpoint, opening: _Opening, inflows: _I
         entry, denied = (part.rule.policy, part.rule.path), _addresses(part.peers, opening.version)
         if entry in blamed or not _overlap(denied, of_all):
             continue
-        if openers := [opener for opener, inflow in of_others.items() if _overlap(denied, inflow)]:
-            blamed.add(entry)
-            yield Leak(
-                part.rule,
-                openers[0],
-                opening.set_name,
-                fillers=tuple(sorted({opener.endpoint.key for opener in openers})),
-                address=_address_in_both(denied, of_others[openers[0]], opening.version),
-                ports=() if denial.every_port else denial.ports,
-            )
+        openers = [opener for opener, inflow in of_others.items() if _overlap(denied, inflow)]
+        if not openers:
+            continue
+        blamed.add(entry)
+        fillers = tuple(sorted({opener.endpoint.key for opener in openers}))
+        address = _address_in_both(denied, of_others[openers[0]], opening.version)
+        ports = () if denial.every_port else denial.ports
+        yield Leak(part.rule, openers[0], opening.set_name, fillers, address, ports)
 
 
 def _address_in_both(some: Spans, others: Spans, version: int) -> bytes:
