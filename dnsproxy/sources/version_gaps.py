@@ -5,7 +5,8 @@ tunnel. Such a client has a *gap* if all of this holds:
 
 1. This host routes a network of the other IP version to the same place.
 2. The endpoint of that network allows something that is refused to the client.
-3. The client's endpoint has too few addresses of that version there, such as one for two IPv4 addresses.
+3. The client's endpoint has too few addresses of that version there, such as one for two IPv4 addresses. The
+   IPv4 addresses in the other parts of its file count too, since its IPv6 addresses may be theirs.
 
 For example, camera.yaml lists only 10.5.0.7, which is behind a second router. This host also routes
 fd00:5::/64 to that router, and that network is unrestricted. The camera's IPv6 packets come with the router's
@@ -41,6 +42,13 @@ class _Place(NamedTuple):
     clients: Mapping[Endpoint, Sequence[Network]]
     reason: str  # why its machines cannot be told apart, and the beginning of the advice
     mac: bytes | None = None  # the one that they share, unless they are beyond the link
+
+    def may_have(self, prefix: Network, neighbours: Mapping[bytes, bytes]) -> bool:
+        """Tell whether the machines of a prefix can be here."""
+        # An address that was seen with another MAC address belongs to a machine elsewhere.
+        if self.mac and neighbours.get(prefix.network_address.packed, self.mac) != self.mac:
+            return False
+        return any(map(prefix.overlaps, self.networks))
 
 
 class GapFinder:
@@ -169,11 +177,34 @@ class GapFinder:
             needed = sum(client.num_addresses for client in of_version)
             if network.version == 4:
                 needed = min(needed, 1)
+            elif needed:
+                needed += self._needed_by_other_parts(endpoint, place, neighbours)
             if needed and not self._has_enough(endpoint, needed, network.version, place, neighbours):
                 state = "lacks its policy" if self._policy.selection(owner).deciding else "is unrestricted"
                 version = f"IPv{network.version}"
                 advice = f"add its {version} addresses"
                 yield f"{endpoint.key} {state} over {version}, since {place.reason} {advice}"
+
+    def _needed_by_other_parts(
+        self, endpoint: Endpoint, place: _Place, neighbours: Mapping[bytes, bytes]
+    ) -> int:
+        """Count the IPv4 addresses of an endpoint's file that other endpoints have in a place without IPv6.
+
+        For example, kids.yaml lists 10.2.0.6, 10.2.0.30 and fd00:2::6. If another file lists 10.2.0.6 too,
+        the last two are left in one endpoint, and look like the addresses of a single machine.
+        """
+        own_networks = [prefix for prefix in endpoint.prefixes if prefix.num_addresses > 1]
+        needed = 0
+        for part in self._by_file.get(endpoint.short_file, ()):
+            if part is endpoint:
+                continue
+            counts = {4: 0, 6: 0}
+            for prefix in part.prefixes:
+                is_counted_already = any(map(prefix.overlaps, own_networks))
+                if not is_counted_already and place.may_have(prefix, neighbours):
+                    counts[prefix.version] += prefix.num_addresses
+            needed += max(0, counts[4] - counts[6])
+        return needed
 
     def _has_enough(
         self, endpoint: Endpoint, needed: int, version: int, place: _Place, neighbours: Mapping[bytes, bytes]
@@ -181,11 +212,8 @@ class GapFinder:
         """Tell whether an endpoint has some number of addresses of an IP version in a place."""
         # Those addresses may also have an endpoint of their own.
         twins = (each for each in self._by_only_version[version] if not self._is_weaker(each, endpoint))
-        networks = [network for network in place.networks if network.version == version]
         for prefix in (prefix for each in chain([endpoint], twins) for prefix in each.prefixes):
-            # An address that was seen with another MAC address belongs to a machine elsewhere.
-            mac = neighbours.get(prefix.network_address.packed, place.mac) if place.mac else None
-            if mac == place.mac and any(map(prefix.overlaps, networks)):
+            if prefix.version == version and place.may_have(prefix, neighbours):
                 needed -= prefix.num_addresses
             if needed <= 0:
                 return True
@@ -197,6 +225,15 @@ class GapFinder:
         return {
             version: [each for each in self._exposed if each.versions == (version,)] for version in (4, 6)
         }
+
+    @cached_property
+    def _by_file(self) -> dict[str, list[Endpoint]]:
+        """The exposed endpoints that each short file is around, by the name of that file."""
+        found: dict[str, list[Endpoint]] = defaultdict(list)
+        for endpoint in self._exposed:
+            for name in endpoint.present_surroundings.files:
+                found[name].append(endpoint)
+        return found
 
     def _is_weaker(self, other: Endpoint, endpoint: Endpoint) -> bool:
         return allows_more(self._policy.selection(other), self._policy.selection(endpoint))

@@ -585,6 +585,25 @@ def test_a_client_in_a_tunnel_needs_addresses_of_both_versions(router, clients, 
     assert ["behind a tunnel on x3" in gap for gap in gaps(router).values()] == [True] * has_gap
 
 
+@pytest.mark.parametrize(
+    ("clients", "other_file", "has_gap"),
+    [
+        (["10.2.0.6", "fd00:2::6"], ["10.2.0.0/29"], True),
+        (["10.2.0.6", "fd00:2::6"], ["10.2.0.6"], True),
+        (["10.2.0.6", "fd00:2::6", "fd00:2::1e"], ["10.2.0.6"], False),
+        (["10.2.0.6", "fd00:2::6", "fd00:2::1e"], ["10.2.0.6", "fd00:2::6"], False),
+        (["10.1.0.6", "fd00:2::1e"], ["10.1.0.6"], False),
+        (["10.2.0.0/29", "fd00:2::/125", "fd00:2::1e"], ["10.2.0.6"], False),
+    ],
+)
+def test_an_ipv6_address_may_belong_to_an_absent_client_in_another_part_of_its_file(
+    router, clients, other_file, has_gap
+):
+    router.see(REPEATER, 2, "10.2.0.30", "10.2.0.40")
+    edit(router, kids=short("10.2.0.30", *clients, deny=[C]), other=short(*other_file, deny=[A]))
+    assert list(gaps(router)) == ["default/kids"] * has_gap
+
+
 def test_a_new_machine_causes_a_search_for_the_missing_addresses_but_a_flood_only_one(router, monkeypatch):
     clock = SimpleNamespace(monotonic=lambda: 100.0, time=lambda: 100.0)
     monkeypatch.setattr(machines, "time", clock)
