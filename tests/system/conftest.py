@@ -32,12 +32,18 @@ OUTSIDE_THE_GATE = (
     "test_chart.py",
     "test_chart_objects.py",
     "test_containers_beside.py",
+    "test_controller.py",
     "test_controller_pod.py",
     "test_devcontainer.py",
+    "test_foreground.py",
+    "test_init_machines.py",
     "test_layouts.py",
     "test_power_cut.py",
     "test_server.py",
     "test_sidecar.py",
+    "test_soak.py",
+    "test_units.py",
+    "test_way_back.py",
 )
 
 
