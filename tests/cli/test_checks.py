@@ -28,6 +28,9 @@ STATUS = {
 @pytest.fixture
 def case(folder, tmp_path):
     """A case whose settings and policies are read."""
+    # An entry with ports and a set without a twin would get a warning of its own.
+    policy = folder / "policies.d/ci.yaml"
+    policy.write_text(policy.read_text().replace(', "4#inet#fw4#py"', ""))
     made = Case(folder / "dnsproxy.yaml", partial(client.connect, tmp_path / "admin.sock", folder))
     assert [found.severity for found in checks.settings(made)] == [OK]
     return made

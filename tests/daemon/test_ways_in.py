@@ -85,7 +85,7 @@ class Files:
             (folder / ".new").write_text("#\n" * self.comments * name.endswith(".yaml") + text)
             (folder / ".new").replace(folder / name)
         if "old.yaml" not in texts:
-            (folder / "old.yaml").unlink()
+            (folder / "old.yaml").unlink(missing_ok=True)
 
 
 def verdicts(loaded):

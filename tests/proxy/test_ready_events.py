@@ -132,7 +132,8 @@ async def the_endpoint_leaves_and_returns(world):
 
 async def the_operator_clears_the_name(world):
     world.manager.collect = AsyncMock()  # The reply must end before the element does.
-    await api._clean(SimpleNamespace(state=world.state, endpoint=None, query=OfClean(matchpattern=NAME)))
+    state, query = world.state, OfClean(matchpattern=NAME)
+    await api._clean(SimpleNamespace(state=state, keys=state.keys(None), machine=None, query=query))
 
 
 async def the_lease_makes_room_for_a_name_with_the_same_address(world):
