@@ -32,6 +32,7 @@ SCRIPTS: Final = (
     "actions.js",
     "rules.js",
     "search.js",
+    "keyboard.js",
     "stream.js",
 )
 LINK: Final = 600.0  # seconds until a link that nobody used ends

@@ -110,9 +110,9 @@ class OfRecipient(Parameters):
 class OfClients(OfEndpoint):
     """The clients to list."""
 
-    own: Annotated[
-        Literal["true", "false"], Field(description="also those with a host name and their own endpoint")
-    ] = "false"
+    own: Annotated[Literal["true", "false"], Field(description="also those with their own endpoint")] = (
+        "false"
+    )
 
 
 class OfLists(Parameters):

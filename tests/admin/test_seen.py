@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from helpers.commands.admin_world import CI, POLICY, WEB, World, rows
+from helpers.router.home import document, native
 
 from dnsproxy.admin.seen import LATEST, latest_refusals, seen
+from dnsproxy.linux.interfaces import Neighbour
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text
 
@@ -85,3 +88,35 @@ async def test_all_refusals_are_searched_and_counted_but_only_the_latest_are_lis
     assert await further("10.1.0.5") == (set(), 6)
     for text in "192.0.2.7:8883", "shop/web":
         assert await further(text) == ({8883}, 0)
+
+
+async def test_the_latest_refusals_of_all_endpoints_are_ordered_by_their_last_try():
+    world = World()
+    for name in "again.test", "once.test":
+        world.now += 1
+        world.ask(name)
+    for key, port in (WEB, 8883), (CI, 22):
+        world.now += 1
+        world.exchange.seen.connection(key, (from_text("192.0.2.7"), 6, port), [], world.now, audited=False)
+    world.now += 1
+    world.ask("again.test")
+    found = await latest_refusals(world.state, "")
+    listed = [getattr(row, "name", None) or row.port for row in found.latest]
+    assert listed == ["again.test.", 22, 8883, "once.test."]
+
+
+@pytest.mark.parametrize("listed", [["10.1.0.0/24"], ["10.1.0.5"]], ids=["network", "own endpoint"])
+async def test_an_old_refusal_is_found_by_the_mac_address_of_its_machine(listed):
+    endpoints = document("Endpoint", "lan", addresses=listed) + document(
+        "Endpoint", "pc", addresses=["10.2.0.5"]
+    )
+    world = World(endpoints + native("lan", "allowed.test") + native("pc", "allowed.test"))
+    neighbour = Neighbour(bytes.fromhex("0200000000ab"), 1.0, inside=True)
+    world.state.neighbours = lambda: {from_text("10.1.0.5"): neighbour}
+    world.ask("mine.test", peer=("10.1.0.5", 40_000))
+    world.ask("theirs.test", "10.1.0.6", peer=("10.1.0.6", 40_000))
+    for number in range(LATEST):
+        world.now += 1
+        world.ask(f"n{number}.test", "10.2.0.5")
+    found = await latest_refusals(world.state, "02:00:00:00:00:AB")
+    assert [row.name for row in found.latest[LATEST:]] == ["mine.test."]

@@ -20,6 +20,7 @@ from helpers.router.dashboard import (
     WWW,
     dashboard,
     middle,
+    places,
     policy,
     router_with_browser,
 )
@@ -138,15 +139,6 @@ def review(board, name):
 
 
 # -- rows stay where they are -------------------------------------------------------------------------------
-
-PLACES = """buttons => buttons.map(button => {
-  const {x, y} = button.getBoundingClientRect();
-  return [button.closest("li").dataset.key, button.textContent, x, y];
-})"""
-
-
-def places(page):
-    return page.locator("main [data-do]").evaluate_all(PLACES)
 
 
 @pytest.mark.parametrize("screen", [PHONE, deep(DESKTOP)], ids=["finger", "mouse"])
@@ -565,7 +557,7 @@ def test_a_device_is_found_by_its_address_and_keeps_its_rules_at_a_new_one(board
         page.get_by_label("Find").fill("10.1.0.77")
         board.row("askers", "moved.shut.test").wait_for()
         assert board.row("refused", "moved.shut.test").count() == 1
-        assert page.locator("#endpoints button").all_text_contents() == ["tv"]
+        assert page.locator("#endpoints li button").all_text_contents() == ["tv"]
     finally:
         move("10.1.0.77", FIRST)
 
@@ -576,7 +568,7 @@ def test_a_device_with_its_own_endpoint_is_found_by_its_lease_name(board):
     page = board.open()
     page.get_by_label("Find").fill("kitchen")
     board.row("askers", "www.shut.test").wait_for()
-    assert page.locator("#endpoints button").all_text_contents() == ["tv"]
+    assert page.locator("#endpoints li button").all_text_contents() == ["tv"]
     assert (page.locator("#refused li").count(), page.locator("#clients li").count()) == (1, 0)
 
 

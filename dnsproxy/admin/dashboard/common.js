@@ -12,7 +12,6 @@ const GAP = 180_000;     // between two samples: the daemon did not run
 const TOP = 5;           // names in a top list that is not expanded
 const RETRIES = 10_000;  // a refused lookup that comes again so soon is the same one
 const TYPES = 1_000;     // the same for an answered one: A, AAAA and HTTPS
-const CALM = 60_000;     // a refusal that comes again sooner keeps its place
 const TYPING = 250;      // after the last key, before the daemon is asked
 const SILENCE = 9_000;   // without a state from the daemon: it hangs
 
@@ -118,6 +117,3 @@ function ago(time) {
   const [size, unit] = seconds < 60 ? [1, "s"] : seconds < 3600 ? [60, "min"] : seconds < 86400 ? [3600, "h"] : [86400, "d"];
   return seconds < 2 ? "now" : `${Math.floor(seconds / size)} ${unit} ago`;
 }
-
-const searchText = () => $("find").value.trim();
-const wanted = (...texts) => texts.join(" ").toLowerCase().includes(searchText().toLowerCase());

@@ -2,9 +2,11 @@
 
 let endpoints = [], clients = [];
 let hostnames = new Map();  // by address; null for a device without a name
+let macs = new Map();       // by address
+let knownMacs = new Set();  // these, and the addresses of all endpoints
 let wide = new Set();       // the keys of endpoints that stand for many devices, or for one without a name
 let crowded = new Set();    // the keys of those of which a request can single out one machine
-let searchWords = new Map();   // the addresses and host names of each endpoint, by its key
+let searchWords = new Map();   // the IP addresses, MAC addresses and host names of each endpoint, by its key
 let references = new Map();    // likewise
 
 // A row with a button names its endpoint by a reference, and hands that on to its dialogs. If the name goes to another
@@ -19,8 +21,10 @@ function takeDevices(lists) {
   endpoints = lists.endpoints;
   clients = lists.clients.filter(client => !client["has-own-endpoint"]);
   hostnames = new Map(lists.clients.map(client => [client.address, client.hostname]));
+  macs = new Map(lists.clients.map(client => [client.address, client.mac]));
+  knownMacs = new Set([...macs.values(), ...endpoints.flatMap(each => each.addresses)]);
   searchWords = new Map(endpoints.map(each => [each["endpoint-id"], [...each.addresses, ...each.neighbours]]));
-  for (const client of lists.clients) if (client["has-own-endpoint"]) searchWords.get(client["endpoint-id"])?.push(client.hostname);
+  for (const client of lists.clients) if (client["has-own-endpoint"]) searchWords.get(client["endpoint-id"])?.push(client.hostname, client.mac);
   references = new Map(endpoints.map(each => [each["endpoint-id"], each.reference]));
   crowded = new Set(endpoints.filter(each => each["has-many-machines"]).map(each => each["endpoint-id"]));
   const isNetwork = address => /\/\d+$/.test(address) && !address.endsWith(address.includes(":") ? "/128" : "/32");
@@ -41,6 +45,8 @@ function whoIs({endpoint, client, isOfFormerClient}) {
   return hostnames.get(client) || client;
 }
 
+const wordsOfClient = address => [address, hostnames.get(address), macs.get(address)].join(" ");
+
 const hasNewDevice = () => passing.some(({endpoint, client}) => wide.has(endpoint) && !hostnames.has(client));
 
 // Return one client for each device, with all its `addresses`. An IPv6 address joins the first client with its MAC
@@ -53,8 +59,9 @@ function groupByDevice(rows) {
     const first = byMac.get(client.mac), isSameEndpoint = first?.["endpoint-id"] === client["endpoint-id"];
     if (first && (rank(client) === 2 || rank(client) === 1 && isSameEndpoint)) {
       first.addresses.push(client.address);
-      first.names = [...new Set([...first.names, ...client.names])];
-      if (client["last-time"] > first["last-time"]) first["last-time"] = client["last-time"];
+      const [later, earlier] = client["last-time"] > first["last-time"] ? [client, first] : [first, client];
+      first.names = [...new Set([...later.names, ...earlier.names])];
+      first["last-time"] = later["last-time"];
       continue;
     }
     devices.push({...client, addresses: [client.address]});

@@ -9,7 +9,7 @@ const VARIANT = 5_000;  // milliseconds between a name and its variants
 const LOCAL_DOMAIN = /(^|\.)(lan|local|localdomain|home|corp|internal|home\.arpa|fritz\.box)$/;
 
 // Return a Map from each lookup to its refused variants, which are no keys themselves.
-// A lookup has `asker`, `lookup` (the name, if it has one), `at` and `refused`.
+// A lookup has `asker`, `lookup` (the name, if it has one), `at`, `triedAt` (the time of its last retry) and `refused`.
 // The daemon has already judged one that `isListed`.
 function groupVariants(lookups) {
   const byName = new Map(), groups = new Map(lookups.map(each => [each, []]));
@@ -48,11 +48,15 @@ function leadOf(origin, variants) {
   return [first, [origin, ...others]];
 }
 
+// Compare two results of `leadOf`, so that the latest comes first. The try of a variant counts for its line.
+const lastTry = ([lead, variants]) => variants.reduce((last, each) => Math.max(last, each.triedAt), lead.triedAt);
+const byLastTry = (a, b) => lastTry(b) - lastTry(a);
+
 const alsoAsked = variants => variants.length ? `also as ${[...new Set(variants.map(each => each.lookup))].join(", ")}` : "";
 
 // -- what was refused ---------------------------------------------------------------------------------------
 
-const refusals = new Map();  // by endpoint and target
+const refusals = new Map();  // by endpoint and target, in the order in which the page has heard of their last tries
 
 // `row` is an event, or with a `counted` number a row of the daemon's list.
 function remember(row, endpoint, target, counted, last) {
@@ -61,9 +65,9 @@ function remember(row, endpoint, target, counted, last) {
   const senders = [...new Set([...sendersIn(row), ...former?.sentBy ?? []])].slice(0, TOP);
   // An event has one client, and a list has all, the last one first.
   const clients = row.client ? [...new Set([row.client, ...former?.clients ?? []])].slice(0, LINES) : row.clients;
-  const rank = former && lookup.at - former.at < CALM ? former.rank : lookup.at;
+  refusals.delete(key);
   refusals.set(key, {...row, ...lookup, sentBy: senders, shown: shownBy(row), clients, client: clients?.[0] ?? former?.client,
-    key, endpoint, target, last, count, rank, isListed, heardAt: isListed ? 0 : Date.now()});
+    key, endpoint, target, last, count, isListed, heardAt: isListed ? 0 : Date.now()});
 }
 
 // The unit and the user of a program on the host. An event has one sender, and a list has all, the last one first.
@@ -71,7 +75,7 @@ const senderText = ({unit, user}) => unit && user ? `${unit} (${user})` : unit ?
 const sendersIn = row => row.sentBy ?? (row.sender ? [row.sender] : row.senders ?? []).map(senderText);
 const sentBy = row => sendersIn(row).length ? `from ${sendersIn(row).join(", ")}` : "";
 
-const asLookup = (asker, name, time) => ({asker, lookup: name && plain(name), at: Date.parse(time), refused: true});
+const asLookup = (asker, name, time) => ({asker, lookup: name && plain(name), at: Date.parse(time), triedAt: Date.parse(time), refused: true});
 
 const PROTOCOLS = {1: "icmp", 58: "ipv6-icmp"};
 // The server name that a check has refused, "" if there was none. Events have the first key, lists the second.
@@ -109,7 +113,7 @@ function rememberAll(list) {
 function refusedLines() {
   const answered = passing.filter(line => !line.refused).map(line => ({...line, asker: line.endpoint}));
   const marked = new Map(), unmarked = [];
-  for (const each of [...refusals.values()].reverse().sort((a, b) => b.rank - a.rank)) {
+  for (const each of [...refusals.values()].reverse().sort((a, b) => b.at - a.at)) {
     if (!each["wanted-name"]) unmarked.push(each);
     else {
       const key = `${each.endpoint} ${plain(each["wanted-name"])}`;
@@ -121,13 +125,14 @@ function refusedLines() {
     if (refusals.get(origin.key) === origin) lines.push(leadOf(origin, [...marked.get(origin.key) ?? [], ...variants]));
     else for (const variant of variants) refusals.delete(variant.key);
   }
-  return lines;
+  return lines.sort(byLastTry);
 }
 
 function showRefusals() {
   const found = refusedLines().filter(([each, variants]) =>
-    wanted(each.endpoint, askerOf(each), each.client, each.clients?.join(" "), searchWords.get(each.endpoint)?.join(" "), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
-  const total = found.length + (lastList.text === searchText() ? lastList.unlisted : 0);
+    wanted(each.endpoint, askerOf(each), ...[each.client, ...each.clients ?? []].map(wordsOfClient),
+      searchWords.get(each.endpoint)?.join(" "), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
+  const total = found.length + (lastList.text === searchText ? lastList.unlisted : 0);
   setText($("refused-count"), found.length > LINES ? `the last ${LINES} of ${total.toLocaleString()}` : found.length || "");
   const rows = found.map(([each, variants]) => ({
     key: `${referenceTo(each.endpoint)} ${each.target}`, source: {...each, endpoint: recipientOf(each)},
@@ -187,9 +192,17 @@ function addLine(event, refused) {
   if (refused && sentBy(former) !== sentBy(line)) return passing.unshift(line);
   // The response to a name whose CNAME is denied comes behind that verdict, which has its line already.
   if (former.verdict === "denied" && line.cause === "policy") return;
-  if (refused ? former.verdict === line.verdict : former.verdict === "audited" && !line.cause) return;
+  if (refused && former.verdict === line.verdict) return noteRetry(former, line);
+  if (!refused && former.verdict === "audited" && !line.cause) return;
   if (refused || former.refused || former.cause || line.cause || former.rcode !== line.rcode) return passing.unshift(line);
   former.addresses = [...new Set([...former.addresses, ...line.addresses])].slice(0, LINES);
+}
+
+// A line moves to the top with each retry, or other lookups could push it out of the list while its client still tries.
+function noteRetry(line, {at}) {
+  line.triedAt = at;
+  passing.splice(passing.indexOf(line), 1);
+  passing.unshift(line);
 }
 
 function showPassing({force} = {}) {
@@ -199,9 +212,9 @@ function showPassing({force} = {}) {
   missed = 0;
   if (isFrozen && !force) return;
   const found = [...groupVariants(passing)].map(group => leadOf(...group)).filter(([line, variants]) =>
-    wanted(line.endpoint, line.client, whoIs(line), sentBy(line), line.target, line.addresses?.join(" "), alsoAsked(variants)));
+    wanted(line.endpoint, wordsOfClient(line.client), whoIs(line), sentBy(line), line.target, line.addresses?.join(" "), alsoAsked(variants)));
   show("passing", found.slice(0, LINES).map(([line, variants]) => ({
-    key: line.key, time: clock.format(line.at), who: line.sender?.unit ?? whoIs(line), name: line.target, note: note(line),
+    key: line.key, time: clock.format(line.triedAt), who: line.sender?.unit ?? whoIs(line), name: line.target, note: note(line),
     tooltip: [whoIs(line), sentBy(line), line.client, line.target, alsoAsked(variants)].filter(Boolean).join("\n"),
     data: {verdict: line.verdict ?? (line.cause ? "failed" : "allowed")},
   })));

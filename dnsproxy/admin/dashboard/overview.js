@@ -5,6 +5,7 @@
 const ICON = '<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 16 16"><circle cx="8" cy="8" r="6" fill="tone"/></svg>';
 
 function showState({word, meaning, tone = ""}, findings = []) {
+  const formerText = $("state").textContent;
   document.documentElement.dataset.tone = tone;
   setText($("word"), word);
   // The name of a setting keeps its spelling.
@@ -14,6 +15,7 @@ function showState({word, meaning, tone = ""}, findings = []) {
   show("problems", shown.map(({severity, message, fix}) => ({
     key: message, text: message.includes(fix) ? message : `${message}. Fix: ${fix}`, data: {severity},
   })));
+  if ($("state").textContent !== formerText) floatStateIfCutOff();
   $("icon").href = `data:image/svg+xml,${encodeURIComponent(ICON.replace("tone", getComputedStyle($("dot")).backgroundColor))}`;
   document.title = `${word} · dnsproxy`;
 }

@@ -45,9 +45,11 @@ function showTable(key, found) {
 
 async function filterTable() {
   const isWanted = newTurn(), {key} = table;
+  // The answer may come late, and must not replace a row at which the user aims.
+  $("rules").querySelector("table").hidden = true;
   await pause(TYPING);
   if (!isWanted()) return;
-  const found = await get(`/v1/endpoints/${key}/entries`, {text: $("filter").value.trim(), lists: "summary"});
+  const found = await get(`/v1/endpoints/${key}/entries`, {text: meaningOf($("filter").value), lists: "summary"});
   if (isWanted()) showTable(key, found);
 }
 

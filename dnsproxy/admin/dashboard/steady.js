@@ -3,11 +3,12 @@
 // A person needs seconds from reading a row to tapping it, so no pause after a change would be long enough. Instead,
 // these lists change only when the user *refreshes* them, by the button "3 new" or by a search. Until then:
 //
-//   - a new row waits, and is only counted;
+//   - a new row waits, and is only counted. An empty list has that count in place of its rows;
 //   - a row that has ended keeps its place, and its buttons do nothing;
 //   - a row keeps its text, and its buttons act on what that text was made of. Only its `data-live` parts follow the
 //     daemon, and the style gives each of them a single line;
-//   - the header keeps its height. Whatever else can grow is below or beside these lists.
+//   - the header keeps its height, and a state that needs more room floats in front of the page. Whatever else can
+//     grow is below or beside these lists.
 //
 // For example, the user aims at "Allow" beside a.example while b.example is refused. The page says "1 new", and the tap
 // allows a.example.
@@ -40,16 +41,24 @@ function hasOtherText(element, row) {
 }
 
 const pinned = () => [...document.querySelectorAll(".pinned")];
+const isCutOff = element => element.scrollHeight > element.clientHeight + 1;
 
 function showOffer() {
   const all = [...offers.values()], added = all.reduce((sum, each) => sum + each.added, 0);
-  const isCutOff = pinned().some(element => element.scrollHeight > element.clientHeight + 1);
+  const lacksRoom = pinned().some(isCutOff) || $("state").matches(".floating");
   setText($("refresh"), added ? `${added.toLocaleString()} new` : "Refresh");
-  $("refresh").hidden = !(added || isCutOff || all.some(each => each.isStale));
+  $("refresh").hidden = !(added || lacksRoom || all.some(each => each.isStale));
+  // An empty list must not say that there is nothing to show while rows wait for it.
+  for (const button of document.querySelectorAll(".offer")) {
+    const waiting = offers.get(button.closest("section").id)?.added ?? 0;
+    setText(button, `${waiting.toLocaleString()} new`);
+    button.hidden = !waiting;
+    button.previousElementSibling.hidden = waiting > 0;
+  }
 }
 
 function refresh() {
-  const hadFocus = document.activeElement === $("refresh");
+  const pressed = document.activeElement.closest("#refresh, .offer");
   for (const [section, offer] of offers) {
     show(section, offer.rows);
     for (const element of listOf(section).children) element.dataset.ended = false;
@@ -59,14 +68,24 @@ function refresh() {
   }
   pinHeights();
   markButtons();
-  if (hadFocus) $("refused").focus({preventScroll: true});
+  showSkipLinks();
+  // The button has gone, and the keyboard needs a place from which to go on.
+  if (pressed) (pressed.closest("section") ?? $("refused")).focus({preventScroll: true});
 }
 
-// The header gets the height that it needs now. If more text comes, it scrolls until the next refresh.
+// The header gets the height that it needs now, and keeps that until the next refresh.
 function pinHeights() {
+  $("state").classList.remove("floating");
   for (const element of pinned()) element.style.height = "";
   for (const element of pinned()) element.style.height = `${Math.ceil(element.getBoundingClientRect().height)}px`;
   showOffer();
+}
+
+// A new error must be readable at once, also far down the page. A tap on it does nothing, so it may cover buttons.
+function floatStateIfCutOff() {
+  const state = $("state");
+  state.classList.remove("floating");
+  state.classList.toggle("floating", isCutOff(state.parentElement));
 }
 
 // -- which buttons work -------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ function receive({events, status, lists, past, refused}) {
   if (document.hidden) return;
   if (events) take(events);
   // Each tab has a search of its own. A list for another text only tells that the refusals may have changed.
-  if (refused?.text === searchText()) rememberAll(refused);
+  if (refused?.text === searchText) rememberAll(refused);
   else if (refused) getRefused().then(receive, tell);
   // Lists that were asked for before a change may arrive after those with the change.
   if (lists && (lists.askedAt >= listedAt || listedAt > Date.now())) {
@@ -47,6 +47,7 @@ function receive({events, status, lists, past, refused}) {
   showAudited();
   showRefusals();
   markButtons();
+  if (lists) showSkipLinks();
 }
 
 // A daemon that hangs keeps its connections open, so no request fails.
@@ -98,7 +99,7 @@ async function getLists({routine} = {}) {
 let reloadedAt = 0, lastSearch = {};
 
 async function getRefused() {
-  const askedAt = Date.now(), text = searchText();
+  const askedAt = Date.now(), text = searchText;
   return {refused: {...await get("/v1/seen/latest", {text}), text, askedAt}};
 }
 
@@ -167,6 +168,8 @@ function showLogin() {
   $("all").hidden = $("tools").hidden = true;
   tell("");
   for (const element of pinned()) element.style.height = "";
+  $("state").classList.remove("floating");
+  showSkipLinks();
 }
 
 onButtons("refused", {why: explain, allow, rule: draft});
@@ -176,7 +179,9 @@ onButtons("audited", {review: beginReview});
 onButtons("rules", {remove: confirmRemoval});
 onButtons("clients", {draft: draftClient});
 $("ranges").onclick = chooseRange;
-$("refresh").onclick = refresh;
+for (const button of document.querySelectorAll("#refresh, .offer")) button.onclick = refresh;
+$("skips").onclick = followSkipLink;
+addEventListener("keydown", onEscape);
 $("act").onclick = pressMainButton;
 $("close").onclick = closeDialog;
 $("dialog").oncancel = closeDialog;

@@ -15,9 +15,14 @@ ZONES = {
     "open.test": f"* A {WWW}",
     "shut.test": f"* A {OTHER}\nnas A {PRIVATE}\nshop CNAME cdn\ncdn A {CDN}",
 }
+LEASES = "0 * 10.1.0.5 kitchen *\n"
 PHONE = {"viewport": {"width": 390, "height": 844}, "has_touch": True, "is_mobile": True}
 DESKTOP = {"viewport": {"width": 1280, "height": 800}}
 GUESTS = document("Endpoint", "guests", addresses=["10.1.0.0/24"])
+PLACES = """buttons => buttons.map(button => {
+  const {x, y} = button.getBoundingClientRect();
+  return [button.closest("li").dataset.key, button.textContent, x, y];
+})"""
 
 
 def policy(name="rules", app="test", **spec):
@@ -33,8 +38,9 @@ class Dashboard:
     def __init__(self, made, browser):
         self.site, self.browser, self.page = made, browser, None
 
-    def start(self, rules=POLICY, endpoints=ENDPOINTS, **settings):
+    def start(self, rules=POLICY, endpoints=ENDPOINTS, leases=LEASES, **settings):
         base = {"firewall": {"inside": ["client", "other"]}, "state": {"directory": None}}
+        (self.site.directory / "leases").write_text(leases)
         self.site.write(rules, admin={"leases": ["leases"]}, **base | settings)
         (self.site.policies / "endpoints.yaml").write_text(endpoints or "# There are only short files.\n")
         self.site.log = self.site.directory / f"dnsproxy-{len(self.site.router.processes)}.log"
@@ -116,7 +122,6 @@ def router_with_browser():
         made.nsd(ZONES)
         made.router.route(f"{PRIVATE}/32", "192.0.2.53")
         made.world.run("ip", "route", "add", "local", PRIVATE, "dev", "lo")
-        (made.directory / "leases").write_text("0 * 10.1.0.5 kitchen *\n")
         with made.serve(), made.serve(8883):
             yield made, browser
 
@@ -136,3 +141,8 @@ def dashboard(made, browser):
 def middle(locator):
     box = locator.bounding_box()
     return box["x"] + box["width"] / 2, box["y"] + box["height"] / 2
+
+
+def places(page):
+    """Return where each button of a row is on the screen."""
+    return page.locator("main [data-do]").evaluate_all(PLACES)
