@@ -27,6 +27,7 @@ from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.peers import EVERY_KIND, Connections
 from dnsproxy.rules.resolvers import resolvers_of
 from dnsproxy.rules.snapshot import InForce
+from helpers.router.source_ports import bind_fresh
 
 SERVER = {4: "198.51.100.10", 6: "2001:db8::10"}
 OTHER = {4: "198.51.100.11", 6: "2001:db8::11"}
@@ -213,7 +214,7 @@ def connected(ns, address, kind="tcp", port=80, *, source=""):
     made = ns.call(lambda: socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, KINDS[kind]))
     try:
         made.settimeout(5)
-        made.bind((source, 0))
+        bind_fresh(made, source)
         host, _, scope = address.partition("%")
         made.connect((host, port, 0, int(scope)) if scope else (host, port))
     except OSError:

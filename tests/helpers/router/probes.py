@@ -15,6 +15,7 @@ import dns.rcode
 
 from helpers.patience import PATIENCE
 from helpers.router.sites import open_connection
+from helpers.router.source_ports import bind_fresh
 
 RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
@@ -24,6 +25,7 @@ def resolve(namespace, server, name, version=4, give_up=lambda: False):
     family = socket.AF_INET6 if ":" in server else socket.AF_INET
     deadline = time.monotonic() + PATIENCE
     with namespace.call(lambda: socket.socket(family, socket.SOCK_DGRAM)) as sock:
+        bind_fresh(sock)
         sock.sendto(dns.message.make_query(name, "A" if version == 4 else "AAAA").to_wire(), (server, 53))
         while not select.select([sock], [], [], 0.1)[0]:
             if give_up() or time.monotonic() > deadline:

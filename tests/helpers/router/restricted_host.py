@@ -19,6 +19,7 @@ from helpers.guides.sets_guide import RESTRICT, block
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 from helpers.router.firewall_world import control_group
+from helpers.router.source_ports import bind_fresh
 
 TREE = Path(__file__).parents[3]
 RULES_0_14 = TREE / "tests/releases/175fbb7d/rules.nft"
@@ -164,6 +165,7 @@ class RestrictedHost:
     def _delivers(self, address, port):
         """Tell whether a datagram arrives. The kernel tells its sender if the rules refuse or drop it."""
         with _socket_for(self.machine, address, socket.SOCK_DGRAM) as sender:
+            bind_fresh(sender)
             try:
                 sender.sendto(b"data", (address, port))
             except PermissionError:
