@@ -1,5 +1,6 @@
 """Rulesets are built from parts, and the findings and fixes for each are compared with real traffic."""
 
+from contextlib import contextmanager
 from itertools import product
 from random import Random
 
@@ -24,6 +25,7 @@ from helpers.router.own_rulesets import (
 )
 from helpers.router.rule_trials import (
     ALLOWED,
+    BYSTANDER,
     FIRST,
     IPV6,
     LISTENERS,
@@ -40,6 +42,7 @@ from helpers.router.rule_trials import (
 pytestmark = pytest.mark.kernel
 
 REPLIES = "ct state established,related accept"
+GATEWAY = "via 2001:db8:53::53"
 HOOKS = "input", "forward", "output"
 # The addresses of an Endpoint, and those from which it sends.
 CLIENTS = (
@@ -237,9 +240,16 @@ def test_a_device_is_judged_on_its_own_route_and_no_fix_bypasses_its_tunnel(site
     assert "is a tunnel down?" in try_out(site, Setup(rules, *CLIENTS[0]))[CLOSED]["fix"]
 
 
-@pytest.mark.parametrize(("refused", "ending"), [(f"ip saddr {FIRST}", " over IPv4"), ("iif client", "")])
-def test_the_headline_names_the_ip_version_if_the_other_one_is_open(site, refused, ending):
-    Trial(site, Setup(forward(f"{SETS}; {refused} reject", "accept"), *CLIENTS[0]))
+@pytest.mark.parametrize(
+    ("refusal", "ending"),
+    [
+        ("iif client reject", ""),
+        ("ip saddr 10.1.0.0/24 reject; meta nfproto ipv6 reject", ""),
+        (f"ip saddr {FIRST} reject; ip6 saddr {IPV6} reject", " over IPv4"),
+    ],
+)
+def test_the_headline_names_the_ip_version_only_if_the_other_one_may_be_open(site, refusal, ending):
+    Trial(site, Setup(forward(f"{SETS}; {refusal}", "accept"), *CLIENTS[0]))
     assert headline(site) == f"your firewall rules restrict default/client{ending}"
 
 
@@ -257,7 +267,7 @@ def test_a_network_that_is_open_over_the_ipv6_of_its_link_fails_status_until_tha
     assert passes_over_ipv6(site, STRANGER[6])
     assert site.dnsproxy("status", "--config", site.config, check=False).returncode == 1
     finding = trial.findings()[OPEN]
-    assert "over IPv6: it lists only IPv4, but client has fd00:1::/64 too" in finding["message"]
+    assert "over IPv6: client also has fd00:1::/64, which is not listed" in finding["message"]
 
     site.router.run("nft", "-f", "-", stdin=lines_for_file(finding["fix"]))
     assert [passes_over_ipv6(site, each[6]) for each in (STRANGER, ALLOWED)] == [False, sets == BOTH]
@@ -270,6 +280,8 @@ def test_a_network_that_is_open_over_the_ipv6_of_its_link_fails_status_until_tha
     [
         ("10.1.0.0/24", "ip6 saddr fd00:1::/64 reject", None),
         ("10.1.0.0/24", "ip6 saddr fd00:2::/64 reject", "nft list chains"),
+        ("10.1.0.0/16", "", "nft list chains"),
+        ("10.0.0.0/15", "ip6 saddr fd00:1::/64 reject", None),
         ("10.1.0.0/26", "", "list the IPv6 addresses of its machines"),
         ("10.1.0.0/26", f"ip6 saddr {IPV6} reject", None),
     ],
@@ -280,12 +292,64 @@ def test_only_a_certain_way_over_ipv6_is_a_fault_and_no_advice_cuts_off_others(s
     assert [each["fix"].startswith(advice) for each in found.values()] == [True] * (advice is not None)
 
 
+@contextmanager
+def changed(site, commands, undoing):
+    site.router.run("sh", "-ec", commands)
+    try:
+        yield
+    finally:
+        site.router.run("sh", "-ec", undoing)
+
+
+@pytest.mark.parametrize(
+    ("listed", "advice"),
+    [((FIRST,), "list the IPv6 addresses"), ((FIRST, SECOND, BYSTANDER), "nft list chains")],
+    ids=["its MAC address is shared", "it has its own"],
+)
+def test_a_single_machine_that_is_open_over_ipv6_fails_status(site, listed, advice):
+    trial = Trial(site, Setup(only_ipv4(), listed, (FIRST,)))
+    for address in FIRST, SECOND:  # This makes the neighbour entries.
+        site.client.run("dig", "-b", address, "@10.1.0.1", "known.example.com")
+    assert passes_over_ipv6(site, STRANGER[6])
+    fix = trial.findings()[OPEN]["fix"]
+    assert fix.startswith(advice)
+
+    if lines := fix.startswith("nft") and lines_for_file(fix):
+        assert "ether saddr" in lines
+        site.router.run("nft", "-f", "-", stdin=lines)
+        assert [passes_over_ipv6(site, each[6]) for each in (STRANGER, ALLOWED)] == [False, True]
+        assert headline(site) == "your firewall rules restrict default/client"
+
+
+@pytest.mark.parametrize(
+    ("route", "rule"),
+    [("default from fd00:1::/48", "priority 9 to fd00:9::"), ("default table 101", "iif client table 101")],
+    ids=["by source", "by interface"],
+)
+def test_ipv6_is_open_whichever_route_leads_out(site, route, rule):
+    trial = Trial(site, Setup(only_ipv4(), ("10.1.0.0/24",), (FIRST,)))
+    commands = f"ip -6 route %s default {GATEWAY}; ip -6 route %s {route} {GATEWAY}; ip -6 rule %s {rule}"
+    with changed(site, commands % ("del", "add", "add"), commands % ("add", "del", "del")):
+        assert passes_over_ipv6(site, STRANGER[6])
+        assert list(trial.findings()) == [OPEN]
+
+
+@pytest.mark.parametrize("listed", [("10.1.0.0/24",), ("10.1.0.0/24", "fd00:1::/64")])
+def test_each_further_prefix_of_the_link_has_to_be_closed_too(site, listed):
+    trial = Trial(site, Setup(only_ipv4("ip6 saddr fd00:1::/64 reject"), listed, (FIRST,)))
+    assert trial.findings() == {}
+    command = "ip address %s fd00:7::1/64 dev client"
+    with changed(site, command % "add", command % "del"):
+        assert "client also has fd00:7::/64" in trial.findings()[OPEN]["message"]
+
+
 def test_a_link_without_ipv6_is_not_open_over_it(site):
     trial = Trial(site, Setup(only_ipv4(), ("10.1.0.0/24",), (FIRST,)))
     (route,) = site.router.run("ip", "-6", "route", "show", "fd00:1::/64").stdout.splitlines()
     site.router.batch(["route del fd00:1::/64"])
     try:
         assert trial.findings() == {}
+        assert headline(site) == "your firewall rules restrict default/client"
     finally:
         site.router.batch([f"route add {route}"])
 

@@ -47,7 +47,8 @@ def _suspects(daemon: Daemon) -> Iterator[Suspect]:
 
         denied = [(each.protocol, each.first) for each in leak.ports if each.protocol in PROTOCOLS]
         if denied or not leak.ports:
-            sender, sets = senders.Sender.of(daemon, endpoint), list(daemon.plan.named_sets([leak.set_name]))
+            sender = senders.Sender.of(daemon, endpoint, senders.networks_of_links())
+            sets = list(daemon.plan.named_sets([leak.set_name]))
             yield inspection.Suspect(
                 sender, leak.address, denied[0] if denied else HTTPS, leak.set_name, sets
             )
@@ -67,7 +68,7 @@ async def about_connection(daemon: Daemon, endpoint: Endpoint, flow: Flow) -> An
     from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
 
     clients = [client.source for client in daemon.exchange.clients.of(endpoint)]
-    sender = senders.Sender.of(daemon, endpoint, clients)
+    sender = senders.Sender.of(daemon, endpoint, senders.networks_of_links(), clients)
     return await asyncio.to_thread(inspection.try_connection, sender, flow, daemon.settings)
 
 
@@ -84,7 +85,8 @@ async def about_resolver(daemon: Daemon) -> str:
 async def _inspect(daemon: Daemon, endpoints: Sequence[Endpoint], suspects: Sequence[Suspect] = ()) -> Report:
     from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
 
-    described = [senders.Sender.of(daemon, endpoint) for endpoint in endpoints]
+    links = senders.networks_of_links()
+    described = [senders.Sender.of(daemon, endpoint, links) for endpoint in endpoints]
     servers = list(daemon.servers())
     return await asyncio.to_thread(inspection.inspect, described, servers, daemon.settings, suspects)
 

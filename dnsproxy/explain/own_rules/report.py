@@ -41,7 +41,7 @@ class Judgement(NamedTuple):
     doubt: str = ""  # why a part of that cannot be told
     is_web_open: bool = False  # an exception lets HTTPS pass to every address
     used_sets: Sequence[SetSpec] = ()  # those of its sets that some rule looks into
-    only_version: int = 0  # Its addresses all have this IP version, and the other one may be open.
+    only_version: int = 0  # It is restricted over this IP version, and the other one may be open.
     log_prefix: str = ""  # with which its table reports to our log group, so that nothing is recorded
     lacks_listener: bool = False  # It is another machine, and the proxy listens only on loopback.
     lacks_rules: bool = False  # It depends on named sets that no rule uses.

@@ -9,7 +9,6 @@ a route to 10.99.0.0/24 or to fd00:88::/64 leads there too, the rule has to name
 
 from __future__ import annotations
 
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.explain.why.judge import ANY_PUBLIC
@@ -37,7 +36,7 @@ def coverage(endpoint: Endpoint) -> Coverage:
         return Coverage([], listed)
 
     all_routes = routes.inside_routes(["*"])
-    shared = {route.interface for route in all_routes if not _is_within(route.network, listed)}
+    shared = {route.interface for route in all_routes if not is_within(route.network, listed)}
     shared.update(map(interfaces.towards, ANY_PUBLIC.values()))  # 0.0.0.0/0 does not list the internet.
     whole = {route.interface for route in all_routes} - shared
 
@@ -49,37 +48,11 @@ def coverage(endpoint: Endpoint) -> Coverage:
             if route.network.prefixlen and route.network.overlaps(network)
         }
         behind_whole = [route.network for route in all_routes if route.interface in whole]
-        return not (ways <= whole and _is_within(network, behind_whole))
+        return not (ways <= whole and is_within(network, behind_whole))
 
     return Coverage(sorted(whole), list(filter(needs_own_rule, listed)))
 
 
-class OtherVersion(NamedTuple):
-    """A network of the other IP version on the link of a listed one.
-
-    `is_whole_link` says that all machines behind that interface are listed.
-    """
-
-    network: Network
-    is_whole_link: bool
-
-
-def other_version_beside(endpoint: Endpoint, source: bytes, interface: str) -> OtherVersion | None:
-    """Return what the machines around an address of a listed network can use instead. This blocks."""
-    address, listed = ip_address(source), endpoint.prefixes
-    # A default route says nothing of where the clients are.
-    ways = [route for route in routes.inside_routes([interface]) if route.network.prefixlen]
-    own = [route for route in ways if route.network.version == address.version]
-    around = [route for route in own if address in route.network]
-    if not around:
-        return None
-    # Machines behind another router cannot use a network of the link itself, nor the reverse.
-    is_direct = max(around, key=lambda route: route.network.prefixlen).gateway is None
-    others = [route.network for route in ways if route not in own and (route.gateway is None) == is_direct]
-    if not others:
-        return None
-    return OtherVersion(others[0], all(_is_within(route.network, listed) for route in own))
-
-
-def _is_within(network: Network, others: Sequence[Network]) -> bool:
+def is_within(network: Network, others: Sequence[Network]) -> bool:
+    """Tell whether one of some networks has all addresses of another."""
     return any(network[0] in other and network[-1] in other for other in others)

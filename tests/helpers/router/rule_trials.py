@@ -8,7 +8,7 @@ import re
 import select
 import socket
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import count, cycle, product
+from itertools import count, product
 from typing import NamedTuple
 
 import dns.message
@@ -17,6 +17,7 @@ from helpers.patience import wait_for
 from helpers.router import sites
 from helpers.router.home import document
 from helpers.router.own_rulesets import BOTH, CLOSED, NO_DNS, OPEN, UPSTREAM, lines_for_file
+from helpers.router.source_ports import bind_fresh
 
 TCP, UDP = socket.IPPROTO_TCP, socket.IPPROTO_UDP
 ALLOWED = {4: "198.51.100.10", 6: "2001:db8:1::10"}
@@ -24,10 +25,8 @@ STRANGER = {4: "198.51.100.77", 6: "2001:db8:1::77"}
 FIRST, SECOND, IPV6, BYSTANDER = "10.1.0.5", "10.1.0.70", "fd00:1::5", "10.1.0.200"
 ANY_PORT = 31_337
 LISTENERS = "127.0.0.1", "10.1.0.1", "10.1.0.2", "10.2.0.1", "fd00:1::1"
-_SOURCE_PORTS = cycle(
-    range(33_000, 60_000)
-)  # With that of an earlier packet, a new one would be established.
 _NAMES = count()
+_BY_MAC = "refuse their IPv6 by `ether saddr`"
 
 
 class Setup(NamedTuple):
@@ -109,8 +108,12 @@ def _fix_neighbours(site):
         (site.world, site.router, "2001:db8:53::53"),
         (site.router, site.world, "2001:db8:53::1"),
     ):
-        mac = re.search(r"link/ether (\S+)", owner.run("ip", "link", "show", peer.name).stdout)[1]
+        mac = _mac_of(owner, peer)
         peer.batch([f"neighbour replace {address} lladdr {mac} dev {owner.name} nud permanent"])
+
+
+def _mac_of(owner, peer):
+    return re.search(r"link/ether (\S+)", owner.run("ip", "link", "show", peer.name).stdout)[1]
 
 
 def send(site, probes, patience):
@@ -150,10 +153,10 @@ def _start(sender, probe):
     """Send the first packet, and return its source port. The proxy has this name in its cache."""
     sender.setblocking(False)
     sender.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, probe.mark)
-    try:
-        sender.bind((probe.source, probe.source_port or next(_SOURCE_PORTS)))
-    except OSError:  # The daemon happens to have that port.
-        sender.bind((probe.source, 0))
+    if probe.source_port:
+        sender.bind((probe.source, probe.source_port))
+    else:
+        bind_fresh(sender, probe.source)
     port = sender.getsockname()[1]
     with suppress(OSError):
         sender.connect((probe.target, probe.port))
@@ -178,7 +181,9 @@ class Trial:
             self.web.add(Probe(machine, source, STRANGER[version], 443))
             servers = (server for server in LISTENERS[1:] if version_of(server) == version)
             self.lookups |= {Probe(machine, source, server, 53, UDP) for server in servers}
-        if not setup.addresses:
+        if setup.addresses:  # The machine has this address, whether or not the Endpoint lists it.
+            self.forbidden |= {Probe(machine, IPV6, STRANGER[6], ANY_PORT, each) for each in (TCP, UDP)}
+        else:
             self.lookups = {Probe(machine, server, server, 53, UDP) for server in LISTENERS}
         self._load()
 
@@ -256,20 +261,28 @@ class Trial:
                 break
             rules = self._rules()
             for finding in found.values():
-                self.site.router.run("sh", "-ec", finding["fix"])
+                if _BY_MAC not in finding["fix"]:
+                    self.site.router.run("sh", "-ec", finding["fix"])
             assert rules <= self._rules()
             assert all(" accept # handle" in rule for rule in self._rules() - rules)
             found, after = self.compare()
             self._assert_harmless(before, after)
             for old, new in zip(before, after, strict=True):
                 assert old <= new, old - new
-            for lines in {lines_for_file(finding["fix"]) for finding in found.values()} - {""}:
+            for lines in {self._lines_for(finding["fix"]) for finding in found.values()} - {""}:
                 self.site.router.run("nft", "-f", "-", stdin=lines)
                 before = after
                 found, after = self.compare()
                 self._assert_harmless(before, after)
             before = after
         return found
+
+    def _lines_for(self, fix):
+        """Return the lines that a fix has for the user's file, or those that its words describe."""
+        if _BY_MAC not in fix:
+            return lines_for_file(fix)
+        rule = f"ether saddr {_mac_of(self.site.client, self.site.router)} reject"
+        return f"table ip6 closed {{ chain forward {{ type filter hook forward priority 0; {rule}; }}; }}"
 
     def paste_all_fixes(self):
         """Run each command in the fixes of `status`, in rounds, and assert that nothing forbidden opens."""

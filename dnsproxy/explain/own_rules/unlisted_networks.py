@@ -1,0 +1,124 @@
+"""Finds the networks of the other IP version from which listed machines can send too.
+
+A file lists addresses, but its author means machines. If it lists 10.88.0.5, and lan0 has both 10.88.0.0/24
+and fd00:88::/64, that machine can leave over IPv6, where rules about its IPv4 address do not see it.
+
+What we know of such a packet depends on how much of the link is listed:
+
+- If all machines of the link are listed, any address of the other network will do as its source.
+- Otherwise the source is unknown, since the rules may refuse just the right addresses. The MAC address is
+  known if the file lists the machine singly, and the kernel has a neighbour entry for it.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from functools import cached_property
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, NamedTuple
+
+from dnsproxy.explain.own_rules.senders import ANY_PORTS, ANY_TARGETS, inner_addresses
+from dnsproxy.explain.own_rules.whole_links import is_within
+from dnsproxy.explain.why.surroundings import forwarding_off
+from dnsproxy.linux import interfaces, routes, rtnetlink
+from dnsproxy.rules.compiled import version_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from dnsproxy.linux.routes import InsideRoute
+    from dnsproxy.nftables.evaluation import Packet
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.wire.addresses import Network
+
+
+class UnlistedNetwork(NamedTuple):
+    """A network that an endpoint does not list, although its machines can have addresses there."""
+
+    network: Network
+    strangers: list[Packet]  # their first packets from there to arbitrary addresses
+    is_whole_link: bool  # All machines behind the interface belong to the endpoint.
+    macs: dict[bytes, bytes]  # the known MAC addresses of the endpoint's machines, by their listed addresses
+
+
+class LinkNetworks:
+    """The networks behind the interfaces at one moment. Its methods block."""
+
+    def __init__(self) -> None:
+        self._routes: dict[str, list[InsideRoute]] = {}
+
+    def beside(self, endpoint: Endpoint, packet: Packet) -> Iterator[UnlistedNetwork]:
+        """Yield the unlisted networks from which this host would forward for the sender of a packet."""
+        # A MAC address stands for both IP versions, and a container has only the addresses that it is given.
+        if endpoint.macs or endpoint.managed or packet.hook != "forward":
+            return
+        source, version = ip_address(packet.source), 6 if packet.version == 4 else 4
+        of_link = self._routes_of(packet.incoming)
+        same_version = [route for route in of_link if route.network.version == source.version]
+        around_source = [route for route in same_version if source in route.network]
+        if not around_source or any(forwarding_off(version, packet.incoming)):
+            return
+
+        is_whole_link = all(is_within(route.network, endpoint.prefixes) for route in same_version)
+        # A file that lists both versions has said which addresses its machines have. But a machine takes an
+        # IPv6 address from each prefix of its link, so a whole link has to be closed in all of them.
+        if version in endpoint.versions and not (version == 6 and is_whole_link):
+            return
+        macs = self._macs_of(endpoint, packet.version)
+        model = packet._replace(mac=macs.get(packet.source, b""))
+        own_route = max(around_source, key=lambda route: route.network.prefixlen)
+
+        for route in of_link:
+            # Machines behind another router cannot use a network of the link itself, nor the reverse.
+            is_reachable = (route.gateway is None) == (own_route.gateway is None)
+            is_unlisted = route.network.version == version and not is_within(route.network, endpoint.prefixes)
+            if not (is_reachable and is_unlisted):
+                continue
+            strangers = _strangers_from(route.network, model)
+            if not is_whole_link:
+                strangers = [stranger._replace(source=b"") for stranger in strangers]
+            if strangers:
+                yield UnlistedNetwork(route.network, strangers, is_whole_link, macs)
+
+    def _routes_of(self, interface: str) -> list[InsideRoute]:
+        if interface not in self._routes:
+            # A default route says nothing of where the clients are.
+            found = routes.inside_routes([interface])
+            self._routes[interface] = [route for route in found if route.network.prefixlen]
+        return self._routes[interface]
+
+    def _macs_of(self, endpoint: Endpoint, version: int) -> dict[bytes, bytes]:
+        """Return the MAC addresses of the machines that are listed singly in one IP version."""
+        listed = {each[0].packed for each in endpoint.prefixes if each.num_addresses == 1}
+        macs = {}
+        for address in listed & self._mac_at.keys():
+            mac = self._mac_at[address]
+            # A repeater sends with one MAC address for several machines, and a rule would hit all of them.
+            if version_of(address) == version and self._addresses_with[mac, version] <= listed:
+                macs[address] = mac
+        return macs
+
+    @cached_property
+    def _mac_at(self) -> dict[bytes, bytes]:
+        return {entry.address: entry.mac for entry in rtnetlink.neighbours() if entry.mac}
+
+    @cached_property
+    def _addresses_with(self) -> defaultdict[tuple[bytes, int], set[bytes]]:
+        """The addresses of the neighbours, by MAC address and IP version."""
+        found = defaultdict(set)
+        for address, mac in self._mac_at.items():
+            found[mac, version_of(address)].add(address)
+        return found
+
+
+def _strangers_from(network: Network, model: Packet) -> list[Packet]:
+    """Return the packets from a network to arbitrary addresses that this host would route away."""
+    source, *_ = inner_addresses(network)
+    strangers = []
+    for target in ANY_TARGETS[network.version]:
+        # The route may depend on the source, as it does for a delegated prefix on OpenWrt.
+        outgoing = interfaces.towards(target, source=source, incoming=model.incoming)
+        if outgoing not in ("", model.incoming):
+            stranger = model._replace(version=network.version, source=source, target=target)
+            strangers.append(stranger._replace(outgoing=outgoing, port=ANY_PORTS[0]))
+    return strangers
