@@ -25,24 +25,34 @@ def about_labels(endpoint: Endpoint, stated: Iterable[Statement]) -> str:
     """Return an error if an endpoint has labels and no selector mentions any of them, or else ""."""
     implied = labels_of(replace(endpoint, labels={}))  # Every endpoint has its name and its namespace.
     own = {key: values for key, values in labels_of(endpoint).items() if key not in implied}
-    # The policies of a cluster or of a container select only the endpoints of their own source.
-    usable = (statement for statement in stated if statement.source in ("files", endpoint.source))
-    terms = [term for statement in usable for term in statement.requirements]
+    terms: list[Requirement] = []
+    for statement in stated:
+        # The policies of a cluster or of a container select only the endpoints of their own source.
+        if statement.source in ("files", endpoint.source):
+            terms += statement.requirements
     if not own or any(_mentions(term, own) for term in terms):
         return ""
 
     written = " or ".join(f"{key}={value}" for key, value in endpoint.labels.items())
-    known = {f"{term.key}={value}" for term in terms for value in term.values or ()}
-    # Those with one of its keys come first, since the mistake is usually in the value.
-    examples = sorted(
-        (label for label in known if not label.startswith("reserved:")),
-        key=lambda label: (label.partition("=")[0] not in own, label),
-    )
-    hint = f" (the policies have {', '.join(examples[:_EXAMPLES])})" if examples else ""
+    examples = _examples(terms, own)
+    hint = f" (the policies have {', '.join(examples)})" if examples else ""
     return (
         f"no selector of a policy mentions {written}{hint}: correct the label, or write its policy first. "
         "A client that needs no policy of its own is added without labels"
     )
+
+
+def _examples(terms: Iterable[Requirement], own: Labels) -> list[str]:
+    """Return a few labels that the selectors mention, each as `key=value`."""
+    with_own_key: set[str] = set()
+    with_other_key: set[str] = set()
+    for term in terms:
+        if term.key.startswith("reserved:"):  # These labels are ours, and no user writes them.
+            continue
+        labels = with_own_key if term.key in own else with_other_key
+        labels.update(f"{term.key}={value}" for value in term.values or ())
+    # Those with one of the endpoint's keys come first, since the mistake is usually in the value.
+    return [*sorted(with_own_key), *sorted(with_other_key)][:_EXAMPLES]
 
 
 def _mentions(term: Requirement, labels: Labels) -> bool:
