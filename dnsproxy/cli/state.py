@@ -206,7 +206,7 @@ def _what_applies(endpoint: Row) -> str:
     if not endpoint["has-policy"]:
         # Only `policy.enforcement: always` restricts an endpoint that has no policy.
         outcome = "denied everything" if is_restricted else "not restricted"
-        return f"{outcome}: no policy selects its labels"
+        return f"{outcome}: no policy selects it"
     if is_restricted:
         return "restricted by its policies"
     if endpoint["audited"]:

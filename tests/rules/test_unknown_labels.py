@@ -14,11 +14,11 @@ def term(key, operator, *values):
     }
 
 
-def error_for(labels, selector):
+def error_for(labels, selector, namespace="default"):
     text = document("EgressPolicy", "p", endpointSelector=selector, allow=["a.test"])
     _, policy = load([("p.yaml", text)])
     added = {"apiVersion": "dnsproxy/v1", "kind": "Endpoint", "spec": {"addresses": ["10.1.0.7"]}}
-    endpoint = read_endpoint(added | {"metadata": {"name": "job", "labels": labels}})
+    endpoint = read_endpoint(added | {"metadata": {"name": "job", "namespace": namespace, "labels": labels}})
     return about_labels(endpoint, policy.statements)
 
 
@@ -46,3 +46,12 @@ def test_only_labels_that_no_selector_mentions_are_refused(labels, selector, is_
 def test_the_error_shows_the_labels_that_would_work():
     error = error_for({"role": "cl"}, {"matchLabels": {"app": "job", "role": "ci"}})
     assert "mentions role=cl (the policies have role=ci, app=job)" in error
+
+
+def test_a_value_that_would_free_the_client_is_not_offered_as_its_label():
+    assert "(the policies have trust!=full)" in error_for({"trust": "low"}, term("trust", "NotIn", "full"))
+
+
+def test_a_mistyped_namespace_is_refused_like_a_mistyped_label():
+    error = error_for({"app": "ci"}, {"matchLabels": {"app": "ci"}}, namespace="defualt")
+    assert "no policy in the namespace defualt mentions app=ci: add the endpoint as default/job" in error
