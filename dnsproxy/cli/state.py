@@ -30,7 +30,9 @@ def _addresses(row: Row) -> object:
 
 
 def opened(rule: Row) -> str:
-    """Return the ports and sets that a rule opens, such as `443/tcp,443/udp`."""
+    """Return the ports and sets that a rule opens, such as `443/tcp,443/udp`, or what it denies."""
+    if rule["kind"] == "deny":
+        return f"nothing: denies {','.join(rule['ports'] or ()) or 'it'}"
     if rule["kind"] == "resolve":
         return "nothing"
     ports = "every port" if rule["ports"] is None else ",".join(rule["ports"]) or "no port"

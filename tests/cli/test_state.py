@@ -58,6 +58,7 @@ def test_endpoints_are_listed_and_shown_by_key_or_name(dnsproxy, daemon):
     rules = [
         RULE | {"kind": "resolve", "ports": None},
         RULE | {"kind": "deny", "path": "spec.deny[0]"},
+        RULE | {"kind": "deny", "path": "spec.deny[1]", "text": "ads.test.", "ports": None, "sets": []},
         RULE,
         RULE | {"kind": "resolve", "text": "*.corp."},
     ]
@@ -79,7 +80,9 @@ def test_endpoints_are_listed_and_shown_by_key_or_name(dnsproxy, daemon):
             out.split()
         )
         kinds = [line.split()[0] for line in out.partition("Kind")[2].splitlines()[1:]]
-        assert kinds == ["allow", "deny", "resolve"]
+        assert kinds == ["allow", "deny", "deny", "resolve"]
+        assert "deny a.test. nothing: denies 443/tcp /etc" in " ".join(out.split())
+        assert "deny ads.test. nothing: denies it /etc" in " ".join(out.split())
     code, _, err = dnsproxy("endpoints", "show", "none")
     assert code == 2
     assert "unknown endpoint 'none'; choose one of default/ci, test/lab" in " ".join(err.split())
