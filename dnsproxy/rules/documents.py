@@ -10,15 +10,23 @@ from __future__ import annotations
 import json
 import re
 from dataclasses import replace
-from itertools import islice
+from itertools import islice, pairwise, takewhile
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, Self
 
 from pydantic import AfterValidator, AliasChoices, Field, PlainValidator, ValidationInfo, model_validator
 
 from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.rules import reshaping
 from dnsproxy.rules.cilium import CiliumClusterwideNetworkPolicy, CiliumNetworkPolicy
-from dnsproxy.rules.entries import ends_like_list, is_mistyped_address, no_name, split_entry
+from dnsproxy.rules.entries import (
+    SeveralPortsError,
+    ends_like_list,
+    is_like_port,
+    is_mistyped_address,
+    no_name,
+    split_entry,
+)
 from dnsproxy.rules.fields import (
     LENIENT,
     MAX_RANGE,
@@ -40,7 +48,7 @@ from dnsproxy.util.yaml.yamldoc import CamelModel, Document, FaultError, check, 
 from dnsproxy.util.yaml.yamlparse import MAX_PROBLEMS, Branch
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from dnsproxy.rules.pattern import Pattern
 
@@ -119,7 +127,10 @@ def _without_stray_space(entry: object) -> object:
         raise ValueError(f"{entry} is no name: for a port, write NAME:{entry}, with one entry for each port")
     if isinstance(entry, dict) and len(entry) == 1:
         [(key, port)] = entry.items()
+        if isinstance(port, list) and all(isinstance(each, int | str) for each in port):
+            port = ",".join(map(str, port))
         if "." in str(key) and isinstance(port, int | str):
+            split_entry(f"{key}:{port}")  # If that is wrong too, its own advice is the better one.
             raise ValueError(f"unexpected space after the colon: write {f'{key}:{port}'!r}")
     return entry
 
@@ -312,7 +323,12 @@ class Deny(_Entry):
         if not isinstance(value, str):
             return _without_stray_space(value)
         _refuse_path(value)
-        subject, ports, is_address = split_entry(value)
+        try:
+            subject, ports, is_address = split_entry(value)
+        except SeveralPortsError as error:
+            if error.entry.is_address:
+                raise
+            subject, ports, is_address = error.entry
         if ports and not is_address:
             raise ValueError(denied_on_all_ports(subject))
         key = "address" if is_address else "pattern" if "*" in subject else "name"
@@ -369,6 +385,25 @@ def check_single_entry(document: Document) -> Allow:
     return entry
 
 
+def _has_port(text: str) -> bool:
+    try:
+        return bool(split_entry(text).ports) and "://" not in text
+    except ValueError:  # The entry gets an error of its own.
+        return False
+
+
+def _with_stray_ports(entries: list[object]) -> Iterator[tuple[int, str]]:
+    """Yield the place of each entry with a port that further ports follow, and all of them as one text."""
+
+    def is_port(entry: object) -> bool:
+        # Without a protocol, a text such as `ping` or `10-20` is a valid name.
+        return type(entry) is int or (isinstance(entry, str) and "/" in entry and bool(is_like_port(entry)))
+
+    for place, (entry, following) in enumerate(pairwise(entries)):
+        if is_port(following) and isinstance(entry, str) and _has_port(entry):
+            yield place, ",".join([entry, *map(str, takewhile(is_port, entries[place + 1 :]))])
+
+
 class EgressPolicySpec(CamelModel):
     """The selected endpoints, and the names that they may resolve and connect to."""
 
@@ -378,6 +413,19 @@ class EgressPolicySpec(CamelModel):
     deny: list[Deny] | None = None
     sets: SetNames = Field((), alias="set")
     mode: Literal["audit", "enforce", "sets"] = "enforce"
+
+    @model_validator(mode="before")
+    @classmethod
+    def _no_ports_as_entries(cls, spec: object) -> object:
+        """Explain `[example.com:80,443]`, which YAML reads as two entries, like the one that was meant."""
+        for key, model in ("allow", Allow), ("deny", Deny):
+            entries = spec.get(key) if isinstance(spec, dict) else None
+            for place, text in _with_stray_ports(entries if isinstance(entries, list) else []):
+                try:
+                    check(Document("", text), model)
+                except DocumentError as error:
+                    raise FaultError(error.problems[0].message, key, place) from None
+        return spec
 
     @model_validator(mode="after")
     def _says_something(self) -> Self:
@@ -564,6 +612,9 @@ def _expanded(short: Document) -> ShortPolicy:
     """Return the EgressPolicy for a document in short form. It has the name of its file."""
     words = re.findall("[a-z0-9]+", PurePath(short.file).stem.lower())
     name = "-".join(words)[:_LONGEST_SHORT_NAME].rstrip("-") or "policy"
+    if key := next((key for key in short.value if key in ("except", "exclude")), None):
+        advice = reshaping.without_except(short.value, key, name)
+        raise DocumentError([short.problem((key,), advice, key=True)])
     value = {
         "apiVersion": "dnsproxy/v1",
         "kind": "EgressPolicy",
@@ -612,6 +663,8 @@ def _checked(document: Document, *, lenient: bool) -> PolicyObject:
     known = f"supported kinds: {', '.join(KINDS)}"
     if is_short_form(document.value):
         return _expanded(document)
+    if isinstance(document.value, list) and (reshaped := reshaping.without_list(document.value)):
+        raise DocumentError([document.problem((), reshaped)])
     if kind is None:
         advice = _capital_kind(document.value) or _policy_around(document.value) or known
         raise DocumentError([replace(document.problem((), f"{NO_KIND}; {advice}"), code="no-kind")])

@@ -19,8 +19,10 @@ _BRACKETED = re.compile(r"\[([^]]*)\](:?)(.*)").fullmatch
 _WITH_PORT = re.compile(r"([^:]+):([-\w/]*)").fullmatch
 _LIKE_IPV4 = re.compile(r"(?:\*\.){0,3}\d+(?:\.(?:[\d*][-\d* ]*|[xX]+))+\.?(?:/[\d.]*)?").fullmatch
 _STARRED_IPV4 = re.compile(r"((?:\d+\.){1,3})[*xX](?:\.[*xX]){0,2}").fullmatch
-_ENDS_LIKE_PORT = re.compile(r"(?:[^.]+\.){2,}\d+|\d+").fullmatch  # but not `web.1`, as Swarm names a task
+# This does not match `web.1`, as Swarm names a task.
+_ENDS_LIKE_PORT = re.compile(r"(?:[^.]+\.){2,}\d+|\d+(?:-\d+)?").fullmatch
 _HAS_SECOND_ENTRY = re.compile(r""" - +["'*A-Za-z]""").search
+is_like_port: Final = re.compile(r"\d+(?:-\d+)?(?:/[A-Za-z]+)?|ping").fullmatch
 _PATH = "has a path, but only hosts and ports can be enforced: remove the path to match the whole host"
 
 
@@ -30,6 +32,28 @@ class Entry(NamedTuple):
     subject: str
     ports: str
     is_address: bool = False
+
+
+class SeveralPortsError(ValueError):
+    """An entry has a list of ports. `meant` has an entry for each of them."""
+
+    def __init__(self, entry: Entry, ports: list[str]) -> None:
+        host = f"[{entry.subject}]" if ":" in entry.subject else entry.subject
+        self.entry, self.meant = entry, [f"{host}:{port}" for port in ports]
+        quoted = " and ".join(f'"{each}"' for each in self.meant)
+        super().__init__(f"an entry has only one port or range: write {quoted}")
+
+
+def several_ports(text: str) -> list[str]:
+    """Return the ports of `80,443` or `{80, 443}`, or none if a text is no list of ports."""
+    ports = re.split(r"[,;\s]+", text.strip("[]{} "))
+    if len(ports) < 2 or not all(map(is_like_port, ports)):
+        return []
+    # In `80,443/tcp`, as ufw writes it, the protocol is meant for both. The first must not open UDP too.
+    protocol = ports[-1].partition("/")[2]
+    if protocol.upper() in ("TCP", "UDP", "SCTP"):
+        return [port if "/" in port or port == "ping" else f"{port}/{protocol}" for port in ports]
+    return ports
 
 
 def split_entry(text: str) -> Entry:
@@ -58,7 +82,10 @@ def split_entry(text: str) -> Entry:
             raise ValueError(
                 f"invalid entry {text!r}: expected an address, a network, or one name with an optional port"
             )
-    return Entry(subject, ports, address is not None)
+    entry = Entry(subject, ports, address is not None)
+    if ports and (listed := several_ports(ports)):
+        raise SeveralPortsError(entry, listed)
+    return entry
 
 
 def _without_scheme(text: str) -> str:
@@ -132,7 +159,7 @@ def ends_like_list(text: str) -> bool:
 
 
 def ends_like_port(text: str) -> bool:
-    """Tell whether a text is a bare port, or a name with a port as tcpdump prints it: `example.com.443`."""
+    """Tell whether a text is a bare port or range, or has a port as tcpdump prints it: `example.com.443`."""
     return text[-1:].isdigit() and _ENDS_LIKE_PORT(text) is not None
 
 

@@ -13,6 +13,7 @@ from typing import Annotated, Literal, NamedTuple, Self, TypeAlias
 from pydantic import PlainValidator, model_validator
 
 from dnsproxy.rules import icmp
+from dnsproxy.rules.entries import several_ports
 from dnsproxy.rules.pattern import Pattern, match_name, match_pattern
 from dnsproxy.rules.query_limits import BUDGET_ANNOTATION, STRICT_ANNOTATION, QueryLimits, read_budget
 from dnsproxy.util.set_names import any_set
@@ -112,7 +113,8 @@ def _prefix(value: object) -> Network:
     return addresses.network(_text(value))
 
 
-def _client(value: object) -> Network | bytes | Literal["host"]:
+def read_client(value: object) -> Network | bytes | Literal["host"]:
+    """Read an item of `clients`."""
     text = _text(value)
     if text == "host":
         return "host"
@@ -193,8 +195,9 @@ def parse_ports(text: str) -> tuple[PortRange, ...]:
     if text.lower() in (PING, "icmp"):
         raise ValueError(f"invalid port {text!r}: for a ping, write {PING}")
     if not found:
-        several = "; for several ports, repeat the entry with one port each" if "," in text else ""
-        raise ValueError(f"invalid port {text!r}: expected {_A_PORT}{several}")
+        listed = ", ".join(several_ports(text))
+        advice = f"write each port as an item of its own: [{listed}]" if listed else f"expected {_A_PORT}"
+        raise ValueError(f"invalid port {text!r}: {advice}")
     first, last = decimal(found[1]), decimal(found[2] or found[1])
     protocol = (found[3] or "").upper()
     if protocol in _MEANT_CHECKS:
@@ -235,7 +238,7 @@ Name: TypeAlias = Annotated[Pattern, PlainValidator(_name)]
 NamePattern: TypeAlias = Annotated[Pattern, PlainValidator(_pattern)]
 Mac: TypeAlias = Annotated[bytes, PlainValidator(_mac)]
 Prefix: TypeAlias = Annotated[Network, PlainValidator(_prefix)]
-Client: TypeAlias = Annotated[Network | bytes | Literal["host"], PlainValidator(_client)]
+Client: TypeAlias = Annotated[Network | bytes | Literal["host"], PlainValidator(read_client)]
 LoosePrefix: TypeAlias = Annotated[Network, PlainValidator(_loose_prefix)]
 NativePorts: TypeAlias = Annotated[tuple[PortRange, ...], PlainValidator(_native_ports)]
 SetNames: TypeAlias = Annotated[tuple[str, ...], PlainValidator(_sets)]

@@ -51,7 +51,7 @@ def test_a_list_beside_the_policy_is_no_name(check, key, name):
         ("allow: [{name: example.com, cidrs: [0.0.0.0]}]", "write 0.0.0.0/0"),
         ("deny: ['file:ads.txt']", "write {file: ads.txt}"),
         ("deny: ['https://example.com/hosts.txt']", "downloads nothing"),
-        ("allow: ['example.com:80',443]", "write NAME:443"),
+        ("allow: ['example.com:80',443]", 'write "example.com:80" and "example.com:443"'),
         ("deny: ['::2a/64']", "whole address"),
         ("deny: [0.0.0.0]", "write 0.0.0.0/0"),
         ("deny: ['0.0.0.0:22']", "write 0.0.0.0/0"),

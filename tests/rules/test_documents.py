@@ -194,7 +194,7 @@ def test_an_address_stands_where_a_name_can(text, address, ports):
             "allow: [{name: a, ports: [1, 0443]}]",
             "spec.allow[0].ports[1]: invalid port '0443': remove the leading zero",
         ),
-        ("allow: [{name: a, ports: 443}]", "spec.allow[0].ports: expected a list, found a number"),
+        ("allow: [{name: a, ports: 443}]", "spec.allow[0].ports: expected a list: write [443]"),
         ("allow: [{name: a, port: 443}]", "spec.allow[0].port: unknown key 'port': did you mean 'ports'?"),
         (
             "allow: [{name: a, cidrs: [10.0.0.1/8]}]",
@@ -287,7 +287,7 @@ def test_titles():
         (policy("allow: example.org"), "found text; for example, allow: [example.com:443]"),
         (policy("allow: [example.org: 443]"), "after the colon: write 'example.org:443'"),
         (policy("deny: [10.0.0.0/8: 22/TCP]"), "after the colon: write '10.0.0.0/8:22/TCP'"),
-        (policy("allow: ['example.org:80,443']"), "for several ports, repeat the entry with one port each"),
+        (policy("allow: ['example.org:80,443']"), '"example.org:80" and "example.org:443"'),
     ],
 )
 def test_a_common_mistake_is_shown_the_right_form(text, advice):

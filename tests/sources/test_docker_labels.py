@@ -12,7 +12,8 @@ def errors_of(text):
 @pytest.mark.parametrize(
     ("text", "advice"),
     [
-        ("a.example:443,80", "write NAME:80"),
+        ("a.example:443,80", "write a.example:80"),
+        ("[fd00::1]:443,80", "write [fd00::1]:80"),
         ("a.example 8000-8010/TCP", "write NAME:8000-8010/TCP"),
         ('"a.example:443, b.example"', "without quotes"),
         ("[a.example:443, b.example]", "or brackets"),

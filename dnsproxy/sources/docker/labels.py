@@ -152,9 +152,9 @@ def _entries(text: str, label: str = ALLOW) -> tuple[list[object], list[str]]:
     if re.match(r"""\s*(["']|\[(?![0-9a-fA-F]*:[0-9a-fA-F]*:))""", text):
         return [], [f"{label}: write it without quotes or brackets, as in {example}"]
     entries, errors = [], []
+    subject = "NAME" if label == ALLOW else "NETWORK"
     for entry in split(text):
         if re.fullmatch(r"\d+(-\d+)?(/[A-Za-z]+)?", entry):  # `80` would pass for a name
-            subject = "NAME" if label == ALLOW else "NETWORK"
             errors.append(f"{label}: {entry!r} is a port without a name: write {subject}:{entry}")
             continue
         try:
@@ -164,6 +164,8 @@ def _entries(text: str, label: str = ALLOW) -> tuple[list[object], list[str]]:
             else:
                 documents.refuse_list(document, check(document, documents.Deny))
             entries.append(document.value)
+            if with_port := re.fullmatch(r"([^:{]+|\[.*\]):[-\w/]+", entry):
+                subject = with_port[1]  # A further port, as in `example.com:80,443`, is meant for this one.
         except DocumentError as error:
             message = error.problems[0].message
             errors.append(

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
+from functools import reduce
+from operator import getitem
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias, TypeVar, get_args
 
 from pydantic import AfterValidator, AliasChoices, BaseModel, ConfigDict, Field, ValidationError
 from pydantic.alias_generators import to_camel
 
 from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.util.lookalikes import foreign_letter_in, lookalike_in
 from dnsproxy.util.text import placeholder
 from dnsproxy.util.yaml import yamlparse
 from dnsproxy.util.yaml.yamlparse import MAX_PROBLEMS, Budget, LimitError, Node, keys_of, position
@@ -150,7 +153,19 @@ class Document:
 
     def problem(self, path: Path, message: str, *, key: bool = False) -> Problem:
         """Return a Problem with the value at `path`, or with its key."""
+        lookalike = next(filter(None, map(lookalike_in, self._texts_at(path))), None) if message else None
+        if lookalike:
+            message += f"; this has {lookalike}"
         return Problem(self.file, *self.where(path, key=key), path_text(self.at + path), message)
+
+    def _texts_at(self, path: Path) -> list[str]:
+        """Return the key at `path`, and its value if that is text, or else the keys inside it."""
+        try:
+            value = reduce(getitem, path, self.value)
+        except (LookupError, TypeError):
+            return []
+        inside = value if isinstance(value, dict) else [value]
+        return [text for text in (*path[-1:], *inside) if isinstance(text, str)]
 
     def part(self, *path: str | int) -> Document:
         """Return the value at `path` as a document of its own."""
@@ -260,13 +275,26 @@ def _problem(document: Document, model: type[BaseModel], fault: Any) -> Problem:
     error = fault.get("ctx", {}).get("error")
     named = fault["loc"][-1:] == ("[key]",)  # pydantic's sign that the key of a mapping is at fault
     message = _message(fault)
-    if kind == "missing" or kind in _EXPECTED or kind in _BOUNDS:
+    if _is_right_without_quotes(fault):
+        message += ": write it without quotes"
+    elif kind == "missing" or kind in _EXPECTED or kind in _BOUNDS:
         info = _fields(model, path[:-1]).get(str(path[-1])) if path else None
         message = _with_advice(message, fault, info, str(path[-1])) if info else message
     # This is how the file of dnsmasq reads as YAML. A single entry is text too, but has other errors.
     if not path and kind in _EXPECTED and isinstance(document.value, str):
         message += ": write YAML, with lines of the form `key: value`"
     return document.problem(path + getattr(error, "path", ()), message, key=named)
+
+
+def _is_right_without_quotes(fault: Any) -> bool:  # noqa: ANN401 - pydantic's ErrorDetails
+    """Tell whether a text has the expected type once its quotes are gone, as "5" and "[a, b]" have."""
+    text, expected = fault["input"], _EXPECTED.get(fault["type"])
+    if not isinstance(text, str) or placeholder(text):
+        return False
+    if expected in ("a list", "a mapping"):
+        return text[:1] + text[-1:] == ("[]" if expected == "a list" else "{}")
+    plain_type = type(yamlparse.plain_value(text))
+    return expected == _KINDS[plain_type] or (expected, plain_type) == ("a whole number", int)
 
 
 def _with_advice(message: str, fault: Any, info: FieldInfo, key: str) -> str:  # noqa: ANN401 - pydantic's ErrorDetails
@@ -280,15 +308,23 @@ def _with_advice(message: str, fault: Any, info: FieldInfo, key: str) -> str:  #
     if _EXPECTED.get(kind) == "a mapping":
         keys = "" if kind == "dict_type" else ", ".join(_fields(info.annotation, ()))
         return f"{message}; write {key}: {{KEY: VALUE}}" + (f"; valid keys: {keys}" if keys else "")
+    if _EXPECTED.get(kind) == "a list" and not _fields(info.annotation, (0,)) and (listed := _as_list(value)):
+        return f"expected a list: write {listed}"
     if not isinstance(value, str) or placeholder(value):
         return message
     if unit:
         example = f", such as {info.default:g}" if info.default else ""
         return f"expected a number of {unit}{example}"
-    if _EXPECTED.get(kind) == "a list" and _SINGLE_ENTRY(value) and not _fields(info.annotation, (0,)):
-        entry = value if _BARE_KEY(value) else f'"{value}"'
-        return f"expected a list: write [{entry}]"
     return message
+
+
+def _as_list(value: object) -> str | None:
+    """Return a single entry, or several with commas between them, as a list. Other text may be a secret."""
+    entries = re.split(", ?", str(value)) if type(value) in (str, int) else []
+    if not entries or not all(map(_SINGLE_ENTRY, entries)):
+        return None
+    written = (entry if _BARE_KEY(entry) or entry.isdecimal() else f'"{entry}"' for entry in entries)
+    return f"[{', '.join(written)}]"
 
 
 def _path(value: Any, loc: tuple[Any, ...], *, absent: bool) -> Path:  # noqa: ANN401 - any plain value
@@ -350,6 +386,8 @@ def _unknown_key(model: type[BaseModel], path: Path) -> str:
         key.lower(), known, 1, cutoff=0.65
     )
     hint = f"did you mean {close[0]!r}?" if close else f"valid keys: {', '.join(known)}"
+    if letter := foreign_letter_in(key):
+        hint += f" It has {letter}" if close else f"; this has {letter}"
     return f"unknown key {key!r}: {hint}"
 
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 import yaml
 
 from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.util.lookalikes import lookalike_in
 from dnsproxy.util.text import placeholder
 from dnsproxy.util.yaml import jsonevents
 
@@ -103,6 +104,7 @@ def read(text: str, file: str, budget: Budget) -> list[tuple[Any, Node]]:
     except JSONDecodeError as error:
         reason = error.msg.lower().removesuffix(" at").removesuffix(" starting")
         message = placeholder(_line_at(text, error.pos)) or f"invalid JSON: {reason}"
+        message += _lookalike_up_to(text, error.lineno)
         problem = Problem(file, error.lineno, error.colno, "", message)
     # YAML may begin with a brace too, and it forgives a final comma.
     budget.values, budget.entries = spent
@@ -198,7 +200,7 @@ class _Parser:
             self._refuse(place, _TAGGED)
         if isinstance(event, yaml.ScalarEvent):
             self._count_text(event.value, place)
-            return _plain(event.value) if event.implicit[0] else event.value, place
+            return plain_value(event.value) if event.implicit[0] else event.value, place
         self._descend(depth + 1, place)
         if isinstance(event, yaml.MappingStartEvent):
             return self._mapping(place, depth + 1)
@@ -275,7 +277,8 @@ def _place(event: Any) -> int:  # noqa: ANN401 - any event
     return place
 
 
-def _plain(text: str) -> Any:  # noqa: ANN401 - any plain value
+def plain_value(text: str) -> Any:  # noqa: ANN401 - any plain value
+    """Return what a word means without quotes."""
     if text in _WORDS:
         return _WORDS[text]
     if _INTEGER(text):
@@ -295,10 +298,16 @@ def _syntax_error(file: str, text: str, error: yaml.MarkedYAMLError) -> Problem:
     message = placeholder(written + begun) or f"invalid YAML: {error.problem}{context}{hint}"
     if text.lstrip().startswith(("//", "/*")):
         message += "; the file begins with a // or /* comment, which JSON and YAML do not support: remove it"
-    if (index := text.find("\xa0")) >= 0:  # from a web page; the parser stumbles some lines later
-        number = text.count("\n", 0, index) + 1
-        message += f"; line {number} has a no-break space (U+00A0): replace it with a normal space"
-    return Problem(file, line, column, "", message)
+    return Problem(file, line, column, "", message + _lookalike_up_to(text, line))
+
+
+def _lookalike_up_to(text: str, last_line: int) -> str:
+    """Return advice on the nearest character that is not what it seems, or "". Comments may have any."""
+    lines = text.removeprefix("\ufeff").split("\n", last_line)[:last_line]
+    for number in range(len(lines), 0, -1):  # The parser often stumbles only some lines later.
+        if lookalike := lookalike_in(f" {lines[number - 1]}".partition(" #")[0]):
+            return f"; line {number} has {lookalike}"
+    return ""
 
 
 def _line_at(text: str, index: int) -> str:

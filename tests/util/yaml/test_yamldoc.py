@@ -252,7 +252,7 @@ def test_a_good_document_becomes_its_model():
          ("f:2:8: inner: expected a mapping, found a number; write inner: {KEY: VALUE}; "
          "valid keys: port, kind")),
         ("name: x\ninner:\n  kind: a\n", "f:3:3: inner.port: required, but missing"),
-        ("name: x\ninner: {port: '1'}\n", "f:2:15: inner.port: expected a whole number, found text"),
+        ("name: x\ninner: {port: one}\n", "f:2:15: inner.port: expected a whole number, found text"),
         ("name: x\ninner: {port: 1.5}\n", "f:2:15: inner.port: expected a whole number, found a number"),
         ("name: x\ninner: {port: true}\n",
          "f:2:15: inner.port: expected a whole number, found true or false"),
