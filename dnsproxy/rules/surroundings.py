@@ -19,7 +19,8 @@ now is only *chosen*:
     the machine has 192.168.1.5       office.yaml lists 192.168.1.0/28    chosen
 
 selection.py gives a machine both, unless it is restricted by its MAC address. Then the chosen policies only
-add their restrictions. A machine that was never seen may turn up anywhere, so every link restricts it.
+add their restrictions. A machine that was never seen may turn up anywhere, so every link restricts it. One
+that is on several links, as on a trunk, has around it all that it would have on each of them.
 """
 
 from __future__ import annotations
@@ -158,7 +159,21 @@ class ClientDirectory:
 
     def around_machine(self, mac: bytes, whereabouts: Whereabouts) -> tuple[Surroundings, Choice | None]:
         """Return what is certainly around a MAC address, and what its addresses change about that."""
-        sighting = whereabouts.by_mac.get(mac) or self._sighting_of_sibling(mac, whereabouts)
+        sightings = whereabouts.by_mac.get(mac) or self._sightings_of_sibling(mac, whereabouts)
+        places = [self.around_sighting(mac, each, whereabouts) for each in sightings]
+        if not places:
+            places = [self.around_sighting(mac, None, whereabouts)]
+        certain = _united([certain for certain, _ in places])
+        present = _united([present for _, present in places])
+        if self.sources_of(present) == self.sources_of(certain):
+            return certain, None
+        by_mac = self._around_holder(mac, (), owners_of=())
+        return certain, Choice(by_mac=by_mac, present=present, was_seen=bool(sightings))
+
+    def around_sighting(
+        self, mac: bytes, sighting: Sighting | None, whereabouts: Whereabouts
+    ) -> tuple[Surroundings, Surroundings]:
+        """Return what is certainly around a MAC address on one link, and what is with its addresses there."""
         links = [sighting.link] if sighting else whereabouts.links
         on_links = [network for link in links for network in link.networks]
         unavoidable = [*_EVERYBODY, *on_links] if len(links) == 1 else _EVERYBODY
@@ -174,21 +189,16 @@ class ClientDirectory:
         present = self._around_holder(mac, [*unavoidable, *chosen], owners_of=owned)
         # What was saved for one of its addresses counts like a file for that address.
         saved = map(machine_value, self.named_machines.intersection(chosen))
-        present = present._replace(client_values=present.client_values.union(saved))
+        return certain, present._replace(client_values=present.client_values.union(saved))
 
-        if self.sources_of(present) == self.sources_of(certain):
-            return certain, None
-        by_mac = self._around_holder(mac, (), owners_of=())
-        return certain, Choice(by_mac=by_mac, present=present, was_seen=sighting is not None)
-
-    def _sighting_of_sibling(self, mac: bytes, whereabouts: Whereabouts) -> Sighting | None:
+    def _sightings_of_sibling(self, mac: bytes, whereabouts: Whereabouts) -> list[Sighting]:
         """Return where another MAC address of the same document was seen.
 
         A laptop may answer ARP on one of its links, and send on the other, which then is never seen.
         """
         siblings = self._owners[mac].macs if mac in self._owners else ()
         seen = min(whereabouts.by_mac.keys() & siblings, default=None)
-        return whereabouts.by_mac[seen] if seen else None
+        return whereabouts.by_mac[seen] if seen else []
 
     def relevant_part(self, whereabouts: Whereabouts) -> Whereabouts:
         """Return whereabouts that stay equal for as long as every machine has the same surroundings."""
@@ -248,6 +258,17 @@ class ClientDirectory:
         others = by_version(claims).get(4 if claim.version == 6 else 6, ())
         inner = [other for other in others if self._owners[other] is not owner]
         return any(self._owners.get(wider) is owner for wider in enclosing(inner, self._lengths))
+
+
+def _united(several: Sequence[Surroundings]) -> Surroundings:
+    if len(several) == 1:
+        return several[0]
+    values: set[str] = set()
+    endpoints: set[Endpoint] = set()
+    for surroundings in several:
+        values.update(surroundings.client_values)
+        endpoints.update(surroundings.endpoints)
+    return Surroundings(frozenset(values), tuple(sorted(endpoints, key=lambda endpoint: endpoint.key)))
 
 
 def by_version(clients: Iterable[Client]) -> dict[int, list[Network]]:

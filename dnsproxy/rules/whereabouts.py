@@ -1,4 +1,4 @@
-"""What no file says about a machine: the link that its MAC address is on, and the addresses that it uses.
+"""What no file says about a machine: the links that its MAC address is on, and the addresses that it uses.
 
 A file that lists a network applies to the machines in it, also to those that other files know only by their
 MAC addresses. For example, tv.yaml lists 02:00:00:00:01:05, and lan.yaml lists 10.1.0.0/24. Only the
@@ -52,7 +52,7 @@ class Link:
 
 
 class Sighting(NamedTuple):
-    """Where a MAC address was last seen, and which addresses it had there."""
+    """A link on which a MAC address was last known to be, and the addresses that it had there."""
 
     link: Link
     addresses: frozenset[Network]
@@ -60,7 +60,7 @@ class Sighting(NamedTuple):
 
 @dataclass(frozen=True)
 class Whereabouts:
-    """The links of this host, and the sighting of each packed MAC address that has been seen."""
+    """The links of this host, and the sightings of the packed MAC addresses: one for each link of each."""
 
     links: tuple[Link, ...] = ()
     sightings: frozenset[tuple[bytes, Sighting]] = frozenset()
@@ -68,9 +68,12 @@ class Whereabouts:
     kept_apart: frozenset[frozenset[str]] = frozenset()
 
     @cached_property
-    def by_mac(self) -> dict[bytes, Sighting]:
-        """The sighting of each MAC address."""
-        return dict(self.sightings)
+    def by_mac(self) -> dict[bytes, list[Sighting]]:
+        """The sightings of each MAC address that has been seen, in the order of their links' names."""
+        found: dict[bytes, list[Sighting]] = {}
+        for mac, sighting in sorted(self.sightings, key=lambda each: each[1].link.name):
+            found.setdefault(mac, []).append(sighting)
+        return found
 
     @cached_property
     def groups_of(self) -> dict[str, frozenset[frozenset[str]]]:

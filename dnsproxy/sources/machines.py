@@ -35,9 +35,8 @@ if TYPE_CHECKING:
     from dnsproxy.rules.snapshot import ServerMachine
     from dnsproxy.sources.shared_macs import Proof
 
-_REMEMBERED: Final = (
-    1_024  # found addresses in the networks of one endpoint that the neighbour table has forgotten
-)
+# We keep this many found addresses in the networks of each endpoint after the kernel has forgotten them.
+_REMEMBERED: Final = 1_024
 _SEARCH_PAUSES: Final = 1, 2, 4, 8, 16, 32, 1  # seconds after each of the searches that a new machine causes
 _SEARCHES_PER_SECOND: Final = 50  # Each one is a broadcast, so many addresses make those pauses longer.
 RESTS: Final = 5  # the pause after some work for the neighbour table, in times of that work
@@ -76,7 +75,7 @@ class Machines:
         self.granted: frozenset[Client] = frozenset()  # `on_sighting` also hears when these change hands.
         self._neighbours: Neighbours | None = None
         self._routes: list[routes.InsideRoute] | None = None  # once they are read
-        self.locator = Locator(inside, memory.whereabouts, self.macs, self._entries_of)
+        self.locator = Locator(inside, memory.whereabouts, self.macs, self._entries_of, self._ask_anew)
         self._next_urgent_call = 0.0  # of `on_sighting`, in monotonic seconds
 
         self._exposure: Exposure | None = None  # of the rules in force
@@ -162,12 +161,20 @@ class Machines:
                 for each in entries
                 if each.mac and each.mac in macs
             ]
-        arrivals = self._neighbours.arrivals.copy()
-        wanted = {
-            address: mac for address, mac in self.macs.copy().items() if mac in macs and address in arrivals
-        }
-        in_order = sorted(wanted, key=lambda address: arrivals[address].time)
-        return [NeighbourEntry(address, wanted[address], arrivals[address].interface) for address in in_order]
+        times: dict[NeighbourEntry, float] = {}
+        for address, arrivals in self._neighbours.arrivals.copy().items():
+            for arrival in arrivals:
+                if arrival.mac in macs:
+                    entry = NeighbourEntry(address, arrival.mac, arrival.interface, arrival.is_unasked)
+                    times[entry] = arrival.time
+        return sorted(times, key=times.__getitem__)
+
+    def _ask_anew(self, entries: Sequence[NeighbourEntry], then: Callable[[], None]) -> bool:
+        """Have the machines of some entries found again, and call back afterwards; False if we cannot."""
+        if self._neighbours is None:
+            return False
+        self._neighbours.ask_anew([(each.address, each.interface) for each in entries], then)
+        return True
 
     def keep_apart(self, groups: frozenset[frozenset[str]]) -> None:
         """Note which clients must stay in endpoints of their own, since they have grants."""
@@ -335,14 +342,18 @@ class Machines:
 
 def _worth_remembering(forgotten: Mapping[bytes, bytes], exposure: Exposure) -> dict[bytes, bytes]:
     """Limit the MAC addresses of absent machines. The guests of a network push out only each other."""
-    # The files limit the number of the addresses that they list one by one.
-    listed = {address for each in exposure.endpoints for address in each.single_addresses}
-    remembered, counts = {}, Counter[object]()
+    listed_addresses: set[bytes] = set()
+    for endpoint in exposure.endpoints:
+        listed_addresses.update(endpoint.single_addresses)
+
+    remembered = {}
+    guest_counts: Counter[Endpoint | None] = Counter()
     for address, mac in forgotten.items():
-        if address not in listed:
-            owner = exposure.owner_of(address)
-            counts[owner] += 1
-            if counts[owner] > _REMEMBERED:
-                continue
-        remembered[address] = mac
+        if address in listed_addresses:  # These need no limit, since the files have only so many.
+            remembered[address] = mac
+            continue
+        owner = exposure.owner_of(address)
+        if guest_counts[owner] < _REMEMBERED:
+            guest_counts[owner] += 1
+            remembered[address] = mac
     return remembered

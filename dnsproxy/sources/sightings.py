@@ -7,8 +7,16 @@ prefixes of an IP version until it gets others.
 For example, a tablet was last seen on the link `guests`, and sleeps for a night. It keeps the files of that
 link although the table has forgotten it. It gets those of `lan` when it shows up there.
 
-If it returns before its entries on `guests` have failed, the table reports no new machine. Only the silence
-of its entries on `lan` tells of that. So a machine with entries on several links is asked again and again.
+A machine is on every link on which the table has an entry for it, as a NAS on a trunk is on each of its
+VLANs. But the kernel keeps the entries of a link that a machine has left, and reports nothing if it returns
+to them. So when a machine shows up on a further link, its entries on the others are deleted and asked for:
+
+    it answers there at once     It is on both links, and is asked again and again, ever less often.
+    it does not answer           It has moved. Its very first query already has only the new link's files.
+    it speaks there by itself    It has returned, which is a move like any other. So is a late answer.
+
+Nothing tells us when a machine that is on both links leaves one. It keeps the files of that link until the
+next question there has failed.
 """
 
 from __future__ import annotations
@@ -18,7 +26,9 @@ import time
 from collections import Counter, defaultdict
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from ipaddress import ip_address, ip_network
+from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.linux import interfaces, rtnetlink
@@ -32,6 +42,7 @@ if TYPE_CHECKING:
 
 _FIRST_PAUSE: Final = 1.0  # seconds between two questions to a machine that has entries on several links
 _PAUSE_SHARE: Final = 0.25  # Later, the pause is this part of the time for which it has had them.
+_LONGEST_PAUSE: Final = 30.0  # The kernel may drop an entry that was idle for a minute, and with it a link.
 
 
 class NeighbourEntry(NamedTuple):
@@ -40,6 +51,7 @@ class NeighbourEntry(NamedTuple):
     address: bytes
     mac: bytes
     interface: int
+    is_unasked: bool = False  # The machine has spoken by itself, and has not just answered a question.
 
 
 def read_links(inside: Sequence[str]) -> dict[int, Link]:
@@ -74,7 +86,8 @@ class Locator:
     """Follows the MAC addresses that files and Endpoints have.
 
     `neighbours` has the MAC address of each packed address. `entries_of` returns the entries of some MAC
-    addresses, the latest last.
+    addresses, the latest last. `ask_anew` deletes some entries, and calls back when their machines have had
+    the time to answer. It returns False if it cannot do that.
     """
 
     def __init__(
@@ -83,11 +96,15 @@ class Locator:
         remembered: Whereabouts,
         neighbours: Mapping[bytes, bytes],
         entries_of: Callable[[Container[bytes]], list[NeighbourEntry]],
+        ask_anew: Callable[[Sequence[NeighbourEntry], Callable[[], None]], bool],
     ) -> None:
         self._inside, self._neighbours, self._entries_of = inside, neighbours, entries_of
+        self._ask_anew = ask_anew
         self._links = {link.name: link for link in remembered.links}
         self._names: dict[int, str] | None = None  # of the interfaces by number; None if they have changed
-        self._sightings = dict(remembered.sightings)
+        self._sightings = remembered.by_mac
+        # These MAC addresses may still answer on their former links. Each has the name of its new one.
+        self._asked: dict[bytes, str] = {}
         self._kept_apart = remembered.kept_apart
         self._changed_addresses: set[bytes] = set()  # since the sightings were brought up to date
         self._on_several_links: dict[bytes, float] = {}  # since when, in monotonic seconds, by MAC address
@@ -106,11 +123,14 @@ class Locator:
             self._kept_apart, self._latest = groups, None
 
     def note_change(self, address: bytes) -> bool:
-        """Note that an address has another machine. Return whether that is one which is followed."""
+        """Note that an address has another machine. Return whether a followed one may have moved."""
         if self.directory is None or not self.directory.macs:
             return False
         self._changed_addresses.add(address)
-        return self._neighbours.get(address) in self.directory.macs
+        if address not in self._neighbours:
+            # A machine may have left one of its links. If it came back before we look, we would miss both.
+            return bool(self._on_several_links)
+        return self._neighbours[address] in self.directory.macs
 
     def links(self) -> tuple[Link, ...]:
         """Return the links behind which clients can be."""
@@ -125,7 +145,8 @@ class Locator:
         """Return where the machines of a directory are now. A thread may ask this, for rules not in force."""
         if directory is None:
             return NOWHERE
-        return Whereabouts(self.links(), frozenset(self._sighted(directory.macs).items()), self._kept_apart)
+        links = self.links()
+        return Whereabouts(links, _pairs(self._sighted(directory.macs)), self._kept_apart)
 
     def follow(self, directory: ClientDirectory | None) -> Whereabouts:
         """Return the whereabouts for rules that come into force, and follow their machines from now on."""
@@ -147,53 +168,89 @@ class Locator:
             return self._latest
         links = self.links()
         macs = self.directory.macs if self._latest is None else self._concerned(changed) & self.directory.macs
+        self._ask_on_former_links(macs)
         sighted = self._sighted(macs)
         self._sightings = self._sightings | sighted  # A thread may be reading the former one.
-        relevant = self.directory.relevant_part(
-            Whereabouts(links, frozenset(sighted.items()), self._kept_apart)
-        )
+        relevant = self.directory.relevant_part(Whereabouts(links, _pairs(sighted), self._kept_apart))
         if self._latest is None:
             self._latest = relevant
-        elif not relevant.sightings <= self._latest.sightings:
-            self._latest = replace(
-                relevant, sightings=frozenset((self._latest.by_mac | relevant.by_mac).items())
-            )
+        elif not relevant.by_mac.items() <= self._latest.by_mac.items():
+            self._latest = replace(relevant, sightings=_pairs(self._latest.by_mac | relevant.by_mac))
         return self._latest
 
     def _concerned(self, addresses: Collection[bytes]) -> set[bytes]:
         """Return the MAC addresses that have some addresses, or may have had them."""
         networks = set(map(ip_network, addresses))
-        former = {
-            mac for mac, sighting in self._sightings.items() if not networks.isdisjoint(sighting.addresses)
-        }
-        # A sighting has no link-local address, but the end of such an entry can decide between two links.
-        return former.union(self._on_several_links, filter(None, map(self._neighbours.get, addresses)))
+        concerned = set(filter(None, map(self._neighbours.get, addresses)))
+        for mac, sightings in self._sightings.items():
+            # A sighting has no link-local address, but the end of such an entry can be that of a whole link.
+            if len(sightings) > 1 or not networks.isdisjoint(sightings[0].addresses):
+                concerned.add(mac)
+        return concerned
 
-    def _sighted(self, macs: Collection[bytes]) -> dict[bytes, Sighting]:
-        """Return where some MAC addresses are now, unless they were never seen."""
+    def _ask_on_former_links(self, macs: Collection[bytes]) -> None:
+        """Find out whether the machines that have come to a further link are still on their other ones."""
+        for mac, by_link in self._entries_by_link(macs).items():
+            if len(by_link) == 1 or not self._has_arrived(mac, by_link):
+                continue
+            *former_links, new_link = by_link
+            entries = list(chain.from_iterable(by_link[name] for name in former_links))
+            if self._ask_anew(entries, partial(self._stop_waiting, mac, new_link)):
+                self._asked[mac] = new_link
+
+    def _stop_waiting(self, mac: bytes, link_name: str) -> None:
+        self._look_around()  # An answer that is only noticed afterwards would count as a return.
+        if self._asked.get(mac) == link_name:  # Otherwise it has moved again, and has been asked again.
+            del self._asked[mac]
+
+    def _has_arrived(self, mac: bytes, by_link: Mapping[str, Sequence[NeighbourEntry]]) -> bool:
+        """Tell whether a machine has come to a further link, and has not just answered us there."""
+        further = by_link.keys() - {sighting.link.name for sighting in self._sightings.get(mac, ())}
+        if mac not in self._asked:
+            return bool(further)
+        for name in further - {self._asked[mac]}:
+            has_answered = any(not entry.is_unasked for entry in by_link[name])
+            if not has_answered:
+                return True
+        return False
+
+    def _entries_by_link(self, macs: Collection[bytes]) -> dict[bytes, dict[str, list[NeighbourEntry]]]:
+        """Return the entries of some MAC addresses by their links' names, with the latest link last."""
         links, names = self._links, self._names or {}
-        shown: dict[tuple[bytes, str], set[Network]] = defaultdict(set)
-        last_links = {mac: self._sightings[mac].link.name for mac in macs if mac in self._sightings}
+        found: dict[bytes, dict[str, list[NeighbourEntry]]] = defaultdict(dict)
         for entry in self._entries_of(macs) if macs else ():
             link, address = links.get(names.get(entry.interface, "")), ip_network(entry.address)
             # An address that belongs to another link is forged.
             if link and (link.has(address) or not any(other.has(address) for other in links.values())):
-                last_links[entry.mac] = link.name
-                if not address.is_link_local:
-                    shown[entry.mac, link.name].add(address)
-        return {
-            mac: Sighting(links[name], self._addresses(mac, name, shown[mac, name]))
-            for mac, name in last_links.items()
-            if name in links
-        }
+                by_link = found[entry.mac]
+                by_link[link.name] = [*by_link.pop(link.name, ()), entry]
+        return found
 
-    def _addresses(self, mac: bytes, link_name: str, shown: set[Network]) -> frozenset[Network]:
-        """Return the addresses of a machine. Former ones count until it shows others of their IP version."""
-        former = self._sightings.get(mac)
-        if former is None or former.link.name != link_name:
-            return frozenset(shown)
+    def _sighted(self, macs: Collection[bytes]) -> dict[bytes, list[Sighting]]:
+        """Return where some MAC addresses are now, unless they were never seen."""
+        links, entries = self._links, self._entries_by_link(macs)
+        sighted = {}
+        for mac in macs:
+            former = {sighting.link.name: sighting.addresses for sighting in self._sightings.get(mac, ())}
+            by_link = entries.get(mac, {})
+            names = list(by_link or former)  # A machine without entries stays where it was.
+            if self._has_arrived(mac, by_link):  # Nobody has asked yet, so the others may be outdated.
+                names = names[-1:]
+            sighted[mac] = [
+                Sighting(links[name], self._addresses(mac, by_link.get(name, ()), former.get(name, ())))
+                for name in names
+                if name in links
+            ]
+        return {mac: sightings for mac, sightings in sighted.items() if sightings}
+
+    def _addresses(
+        self, mac: bytes, entries: Iterable[NeighbourEntry], former: Iterable[Network]
+    ) -> frozenset[Network]:
+        """Return a machine's addresses on a link. Former ones count until it shows others of that version."""
+        of_entries = (ip_network(entry.address) for entry in entries)
+        shown = {address for address in of_entries if not address.is_link_local}
         versions = {address.version for address in shown}
-        idle = (address for address in former.addresses if address.version not in versions)
+        idle = (address for address in former if address.version not in versions)
         return frozenset(shown.union(address for address in idle if not self._is_taken(address, mac)))
 
     def _is_taken(self, address: Network, mac: bytes) -> bool:
@@ -208,21 +265,31 @@ class Locator:
         doubtful = []
         former, self._on_several_links = self._on_several_links, {}
         for mac, entries in by_mac.items():
-            sighting = self.in_force.by_mac.get(mac)
+            chosen: list[Network] = []
+            for sighting in self.in_force.by_mac.get(mac, ()):
+                chosen += sighting.addresses
             if len({entry.interface for entry in entries}) > 1:
                 self._on_several_links[mac] = former.get(mac, time.monotonic())
                 doubtful += [entry.address for entry in entries]
-            elif sighting is not None and sighting.addresses:
+            elif chosen:
                 by_size = Counter(len(entry.address) for entry in entries)
                 several = (entry.address for entry in entries if by_size[len(entry.address)] > 1)
-                doubtful += [each for each in several if _lies_in(each, sighting.addresses)]
+                doubtful += [each for each in several if _lies_in(each, chosen)]
         return doubtful
 
     def seconds_until_check(self) -> float | None:
         """Return when the machines on several links have to be asked again, if there are any."""
         if not self._on_several_links:
             return None
-        return max(_FIRST_PAUSE, _PAUSE_SHARE * (time.monotonic() - max(self._on_several_links.values())))
+        pause = _PAUSE_SHARE * (time.monotonic() - max(self._on_several_links.values()))
+        return min(max(_FIRST_PAUSE, pause), _LONGEST_PAUSE)
+
+
+def _pairs(by_mac: Mapping[bytes, Iterable[Sighting]]) -> frozenset[tuple[bytes, Sighting]]:
+    pairs: set[tuple[bytes, Sighting]] = set()
+    for mac, sightings in by_mac.items():
+        pairs.update((mac, sighting) for sighting in sightings)
+    return frozenset(pairs)
 
 
 def _lies_in(address: bytes, networks: Iterable[Network]) -> bool:

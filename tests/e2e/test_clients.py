@@ -2,6 +2,7 @@
 
 import json
 from contextlib import closing
+from itertools import product
 
 import pytest
 from helpers.patience import PATIENCE, wait_for
@@ -107,34 +108,73 @@ def test_the_first_connection_after_a_move_from_a_restricted_link_passes(router,
 
 @pytest.mark.parametrize("version", [4, 6])
 def test_a_machine_that_returns_at_once_gets_the_files_of_its_former_link(router, version):
-    def state_on(link):
-        address = Machine("laptop", link, 5, laptop.mac).address(version)
-        return router.router.run("ip", "neighbour", "show", address).stdout.split()[-1:]
-
-    # However slow this test is, the entry on the first link does not fail before the machine is back.
-    router.router.batch(
-        [f"ntable change name {table}_cache dev x1 ucast_probes 99" for table in ("arp", "ndisc")]
-    )
-    # Nothing else may wake the daemon, such as a bridge that loses its last port, or a router solicitation.
+    # However slow this test is, no entry fails before the machine is back.
     for link in 1, 2:
+        router.router.batch(
+            f"ntable change name {table}_cache dev x{link} ucast_probes 99" for table in ("arp", "ndisc")
+        )
+        # A bridge that loses its last port would drop its entries.
         router.router.batch([f"link add port{link} up master x{link} type veth peer end{link}"])
         router.router.batch([f"link set end{link} arp off up"])
     laptop = Machine("laptop", 1, 5, "02:00:00:00:00:05")
-    router.namespace_of(laptop).batch(["address flush dev router scope link"])
     router.place(laptop, [version])
-    router.edit(files(laptop=short(laptop.mac, deny=[C]), first=short("10.1.0.0/24", allow=[A])))
+    links = {"first": short("10.1.0.0/24", allow=[A]), "second": short("10.2.0.0/24", allow=[A, B])}
+    router.edit(files(laptop=short(laptop.mac, deny=[C]), **links))
     assert not router.answers(laptop, version, B)
 
     laptop.link = 2
     router.place(laptop, [version])
-    assert router.answers(laptop, version, B)
-    wait_for(lambda: state_on(1) + state_on(2) == ["PROBE", "REACHABLE"], "the questions on both links")
+    assert router.resolves(laptop, version, B)
 
     laptop.link = 1
     router.place(laptop, [version])
-    # This must not take until the daemon looks at everything again, which it does once a minute.
-    wait_for(lambda: not router.answers(laptop, version, B), "the file of the first link", PATIENCE / 2)
+    assert not router.answers(laptop, version, B)
     wait_for(lambda: not router.connects(laptop, version, B), "the chain of the first link")
+
+
+@pytest.mark.parametrize("is_static", [False, True], ids=["learned", "static"])
+def test_a_machine_on_a_trunk_is_restricted_on_both_links_until_it_leaves_one(router, tv, is_static):
+    def link_local(link):
+        return router.router.run("ip", "neighbour", "show", "fe80::5", "dev", f"x{link}").stdout
+
+    if is_static:
+        router.router.batch([f"neighbour replace 10.1.0.5 dev x1 lladdr {tv.mac} nud permanent"])
+    router.edit(files(nas=short(tv.mac, deny=[C]), first=short("10.1.0.0/24", allow=[A])))
+    assert names_of(router, tv) == [A]
+    router.plug(second := Machine("second", 2, 5, tv.mac))
+    # Such a machine has the same link-local address on each link.
+    for end in tv, second:
+        router.namespace_of(end).address("router", "fe80::5/64")
+        router.router.batch([f"neighbour replace fe80::5 dev x{end.link} lladdr {tv.mac} nud stale"])
+    wait_for(lambda: f"{tv.mac} is on x1 and x2" in router.run("status"), "the advice")
+    for _ in range(2):
+        for end, version in product((tv, second), (4, 6)):
+            assert names_of(router, end, version) == [A]
+            assert not router.connects(end, version, B)
+        router.restart()
+
+    if is_static:
+        assert "PERMANENT" in router.router.run("ip", "neighbour", "show", "10.1.0.5").stdout
+    else:
+        router.namespace_of(tv).batch(["address flush dev router"])
+        wait_for(lambda: names_of(router, second) == [A, B], "the end of the first link")
+        assert (tv.mac in link_local(1), tv.mac in link_local(2)) == (False, True)
+
+
+def test_a_machine_that_joins_a_trunk_keeps_its_connections_and_its_leases(router, tv):
+    links = {"first": short("10.1.0.0/24", allow=[A]), "second": short("10.2.0.0/24", allow=[B])}
+    router.edit(files(nas=short(tv.mac, deny=[C]), **links))
+    assert names_of(router, tv) == [A]
+    router.closes_connections = False
+    with closing(open_connection(router.namespace_of(tv), TARGETS[A][4])) as connection:
+        router.plug(second := Machine("second", 2, 5, tv.mac))
+        wait_for(lambda: f"{tv.mac} is on x1 and x2" in router.run("status"), "the advice")
+        assert router.resolves(second, 4, B)
+        assert router.connects(tv, 4, A)
+        connection.sendall(b"x")
+        connection.settimeout(0.3)
+        with pytest.raises(TimeoutError):  # A cut connection is reset.
+            connection.recv(1)
 
 
 def test_why_explains_the_exception_and_its_advice_works(router, tv):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import subprocess
 import time
 from contextlib import closing, contextmanager
@@ -245,6 +246,7 @@ def test_an_entry_that_the_kernel_has_not_learned_stays_as_it_is(where, kind, is
         table.verify(address(where))
         assert (await asked(table, address(where))).hex(":") == MAC
         table.verify(address(where))
+        table.ask_anew([(address(where), socket.if_nametoindex("near"))], lambda: None)
         table.catch_up()
         table.close()
         assert entry_of(where) == pinned
@@ -263,6 +265,7 @@ def test_an_entry_that_the_kernel_keeps_fresh_for_another_program_stays_so(where
         table.start()
         await asked(table, address(where))
         table.verify(address(where))
+        table.ask_anew([(address(where), socket.if_nametoindex("near"))], lambda: None)
         table.close()
         assert "managed" in entry_of(where)
 

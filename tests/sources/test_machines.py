@@ -7,13 +7,14 @@ from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
-from helpers.policies.machine_walk import NAMES
-from helpers.policies.paper_router import REPEATER, packed, paper_router
+from helpers.policies.machine_walk import NAMES, Listing, Machine, Walk
+from helpers.policies.paper_router import REPEATER, paper_router
 from helpers.router.home import document, native
+from helpers.variants import exhaustive_after
 
 from dnsproxy.daemon import last_machines
 from dnsproxy.explain.entries import homes
-from dnsproxy.linux.neighbours import Arrival
+from dnsproxy.explain.status import machines as machine_findings
 from dnsproxy.rules.arrangement import with_all_sources
 from dnsproxy.rules.default_sets import default_sets
 from dnsproxy.rules.loading import load
@@ -145,39 +146,108 @@ def test_a_machine_stays_on_its_link_while_it_sleeps_and_over_a_restart(router):
     assert {each.name for each in selecting} == {"own", "tv"}
 
 
-def show_entry(router, address, link=None):
-    """Add an entry of the television to those that it has, or without a link remove one."""
-    if link is None:
-        del router.table[ip_address(address).packed]
-    else:
-        router.table[ip_address(address).packed] = packed(TV), Arrival(link, 100 + len(router.table))
-    router.followers[0].catch_up()
-    router.settle()
+ON_FIRST, ON_SECOND = Machine("tv", 1, 5, TV), Machine("tv", 2, 5, TV)
 
 
-@pytest.mark.parametrize("addresses", [("10.2.0.5", "fe80::5"), ("fe80::5", "10.2.0.5")])
-def test_a_machine_is_back_on_its_former_link_when_its_last_entry_elsewhere_fails(router, addresses):
-    edit(router, first=short("10.1.0.0/24", allow=[A]), tv=short(TV, deny=[C]))
-    for address in addresses:
-        show_entry(router, address, 2)
-    assert names_of(router, "10.2.0.5") == [A, B]
-    for address in addresses:
-        show_entry(router, address)
-    assert names_of(router, "10.1.0.5") == [A]
+@pytest.mark.parametrize(
+    "second", [{}, {"second": short("10.2.0.0/24", allow=[B])}], ids=["free", "restricted"]
+)
+def test_a_machine_that_returns_at_once_has_only_the_files_of_its_link(router, second):
+    edit(router, first=short("10.1.0.0/24", allow=[A]), tv=short(TV, deny=[C]), **second)
+    for _ in range(2):
+        router.unplug(ON_FIRST)
+        router.plug(ON_SECOND)
+        assert names_of(router, "10.2.0.5") == ([B] if second else [A, B])
+        router.unplug(ON_SECOND)
+        router.plug(ON_FIRST)
+        assert names_of(router, "10.1.0.5") == [A]
     assert router.rules.machines.locator.seconds_until_check() is None
 
 
-def test_a_machine_that_answers_on_two_links_stays_on_one_and_is_asked_ever_less_often(router, monkeypatch):
+def advice_on_links(router):
+    findings = machine_findings._machines_on_several_links(SimpleNamespace(rulebook=router.rules))
+    return [finding.subject for finding in findings]
+
+
+@pytest.mark.parametrize("restricted", [1, 2])
+def test_a_machine_on_a_trunk_gets_the_files_of_each_link_on_which_it_answers(router, restricted):
+    edit(router, vlan=short(f"10.{restricted}.0.0/24", allow=[A, C]), tv=short(TV, deny=[C]))
+    router.plug(ON_SECOND)
+    for _ in range(2):
+        assert names_of(router, "10.1.0.5", "fd00:1::5", "10.2.0.5", "fd00:2::5") == [A]
+        assert advice_on_links(router) == [TV]
+        router.restart()
+
+    router.unplug(ON_FIRST if restricted == 1 else ON_SECOND)
+    router.await_result(lambda _: None)
+    assert (names_of(router, f"10.{3 - restricted}.0.5"), advice_on_links(router)) == ([A, B], [])
+
+
+def test_the_advice_for_a_trunk_works_and_is_given_only_if_the_links_differ(router):
+    router.plug(ON_SECOND)
+    edit(router, tv=short(TV, deny=[C]))
+    assert advice_on_links(router) == []
+    addresses = "10.1.0.5", "fd00:1::5", "10.2.0.5", "fd00:2::5"
+    edit(router, vlan=short("10.1.0.0/24", allow=[A, C]), tv=short(*addresses, deny=[C]))
+    assert (names_of(router, *addresses[:2]), names_of(router, *addresses[2:])) == ([A], [A, B])
+    assert (advice_on_links(router), gaps(router)) == ([], {})
+
+
+def test_a_mac_address_that_is_listed_later_gets_nothing_of_a_link_that_it_has_left(router):
+    links = {"first": short("10.1.0.0/24", allow=[A]), "second": short("10.2.0.0/24", allow=[B])}
+    edit(router, **links)
+    router.unplug(ON_FIRST)
+    router.plug(ON_SECOND)
+    edit(router, **links, tv=short(TV, deny=[C]))
+    assert names_of(router, "10.2.0.5") == [B]
+
+
+def test_a_machine_leaves_a_link_when_its_last_entry_there_fails(router):
+    edit(router, second=short("10.2.0.0/24", allow=[A]), tv=short(TV, deny=[C]))
+    router.hear(TV, 2, "10.2.0.5", "fe80::5")
+    for address, expected in ("10.2.0.5", [A]), ("fe80::5", [A, B]):
+        del router.table[ip_address(address).packed]
+        router.settle()
+        assert names_of(router, "10.1.0.5") == expected
+
+
+def test_a_move_right_after_the_end_of_a_trunk_is_noticed_while_the_daemon_rests(router):
+    edit(router, first=short("10.1.0.0/24", allow=[A]), tv=short(TV, deny=[C]))
+    router.plug(ON_SECOND)
+    router.settle = lambda: None  # Only what is urgent happens from now on.
+    for version in 4, 6:
+        del router.table[ip_address(ON_SECOND.address(version)).packed]
+    router.followers[0].catch_up()
+
+    router.unplug(ON_FIRST)
+    router.plug(ON_SECOND)
+    assert names_of(router, "10.2.0.5") == [A, B]
+
+
+@pytest.mark.parametrize("seed", exhaustive_after(5, range(20)))
+def test_trunks_and_quick_returns_agree_with_the_model(tmp_path, seed):
+    walk = Walk(seed)
+    walk.listings["laptop"] = Listing([walk.machines[0].mac], {"deny": [C], "mode": "enforce"})
+    with paper_router(tmp_path) as router:
+        for machine in walk.machines:
+            if machine.is_on:
+                router.place(machine)
+        router.edit(walk.files())
+        walk.travel(router, rounds=15)
+    assert {"join_trunk", "return_quickly"} <= set(walk.steps)
+
+
+def test_a_machine_that_answers_on_two_links_is_asked_ever_less_often(router, monkeypatch):
     clock = SimpleNamespace(monotonic=lambda: sum(pauses))
     pauses = []
     monkeypatch.setattr(sightings, "time", clock)
     edit(router, second=short("10.2.0.0/24", allow=[A]), tv=short(TV, deny=[C]))
-    show_entry(router, "10.2.0.5", 2)
+    router.plug(ON_SECOND)
     rebuilds = router.rebuilds
     for _ in range(25):
         pauses.append(router.rules.machines.locator.seconds_until_check())
         router.run(router.rules.update_machines())
-    assert (pauses[:4], pauses[-1] > 60) == ([1, 1, 1, 1], True)
+    assert (pauses[:4], pauses[-1]) == ([1, 1, 1, 1], 30)  # The kernel may drop an entry after a minute.
     assert (router.rebuilds, names_of(router, "10.1.0.5", "10.2.0.5")) == (rebuilds, [A])
 
 

@@ -27,6 +27,22 @@ def findings(daemon: Daemon) -> Iterator[Finding]:
         for key, gap in islice(sorted(daemon.rulebook.machines.found.gaps.items()), _SHOWN):
             yield Finding("other-version", "critical", key, gap, "list its addresses of both IP versions")
     yield from islice(_unfound_machines(daemon), _SHOWN)
+    yield from islice(_machines_on_several_links(daemon), _SHOWN)
+
+
+def _machines_on_several_links(daemon: Daemon) -> Iterator[Finding]:
+    """Yield the MAC addresses that get on one of their links what was written for another."""
+    locator = daemon.rulebook.machines.locator
+    directory, whereabouts = locator.directory, locator.in_force
+    for mac, sightings in sorted(whereabouts.by_mac.items()):
+        if directory is None or len(sightings) == 1 or mac not in directory.holders:
+            continue
+        places = (directory.around_sighting(mac, each, whereabouts) for each in sightings)
+        if len({directory.sources_of(present) for _, present in places}) > 1:
+            links = " and ".join(sighting.link.name for sighting in sightings)
+            message = f"{mac.hex(':')} is on {links}, so the policies of each link apply to it on all of them"
+            fix = "to give it only those of each link, list its IP addresses instead of its MAC address"
+            yield Finding("several-links", "warning", mac.hex(":"), message, fix)
 
 
 def _unfound_machines(daemon: Daemon) -> Iterator[Finding]:

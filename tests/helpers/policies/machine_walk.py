@@ -6,7 +6,7 @@ Nothing here uses the package. A machine with the number 5 on link 1 has 10.1.0.
 import json
 import random
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 from itertools import product
 
@@ -21,6 +21,7 @@ class Machine:
     number: int
     mac: str | None  # None in the tunnel, and behind the repeater, where no file may list it
     is_on: bool = True
+    other_end: "Machine | None" = field(default=None, repr=False)  # the same machine on a second link
 
     def address(self, version=4):
         return f"10.{self.link}.0.{self.number}" if version == 4 else f"fd00:{self.link}::{self.number:x}"
@@ -78,9 +79,11 @@ def policies_of(machine, listings):
         found = by_mac + [each for each in files if lists(each, network)]
         return found if has_endpoint else found + endpoint_of(listings, network)
 
+    ends = [machine, machine.other_end] if machine.other_end else [machine]
+    at_addresses = [each for end in ends for each in around(end.address())]
     if any(map(enforces, by_mac)):
-        return around(f"10.{machine.link}.0.0/24"), around(machine.address())
-    return around(machine.address()), []
+        return [each for end in ends for each in around(f"10.{end.link}.0.0/24")], at_addresses
+    return at_addresses, []
 
 
 def may_resolve(machine, listings, name):
@@ -255,6 +258,45 @@ class Walk:
         router.await_result(self.check)
         assert self._further_names(router, self.saved + self.granted, apart_from=machine) == before
 
+    def join_trunk(self, router):
+        """Put a machine on the other link too, and take it from there again."""
+        machine = self._listed_by_mac()
+        machine.other_end = other = self._on_other_link(machine, f"{machine.name}-trunk")
+        router.plug(other)
+        router.await_result(self.check)
+        for name in NAMES:
+            assert router.resolves(other, 4, name) == may_resolve(machine, self.listings.values(), name)
+        router.unplug(other)
+        machine.other_end = None
+        # It leaves without a sign. If both links give the same verdicts, no check would wait for that.
+        router.await_departure(other)
+
+    def return_quickly(self, router):
+        """Visit the other link, and come back before any entry could fail. Nothing may lag behind."""
+        machine = self._listed_by_mac()
+        away = self._on_other_link(machine, machine.name)
+        for former, now in (machine, away), (away, machine):
+            router.unplug(former)
+            router.plug(now)
+            for name in NAMES:
+                expected = may_resolve(now, self.listings.values(), name)
+                assert router.resolves(now, 4, name) == expected, f"{now} and {name}"
+
+    def travel(self, router, rounds):
+        """Let machines use both links, under files that keep changing. One must be listed by MAC address."""
+        changes = [self.write_file] * 3 + [self.write_endpoint, self.move, self.grant]
+        for _ in range(rounds):
+            for step in self.rolls.choice(changes), self.rolls.choice([self.join_trunk, self.return_quickly]):
+                self._take_step(router, step)
+
+    def _listed_by_mac(self):
+        clients = {client for listing in self.listings.values() for client in listing.clients}
+        return self.rolls.choice([each for each in self._present() if each.mac in clients])
+
+    def _on_other_link(self, machine, name):
+        (link,) = set(LINKS) - {machine.link}
+        return replace(machine, name=name, link=link, number=self.rolls.choice([2, 40]))
+
     def save(self, router):
         self._allow(router, router.save, self.saved)
 
@@ -377,13 +419,15 @@ class Walk:
         choices += [self.remove, self.reorder, self.restart, self.audit, *[self.save, self.grant] * 2]
         choices += [self.audit_file] * 2
         for _ in range(steps):
-            step = self.rolls.choice(choices)
-            self.steps.append(step.__name__)
-            try:
-                step(router)
-                router.await_result(self.check)
-                if with_why:
-                    self.check_why(router)
-            except AssertionError as error:
-                error.add_note("\n".join(map(str, [self.steps, *self.listings.items(), router.endpoints()])))
-                raise
+            self._take_step(router, self.rolls.choice(choices), with_why=with_why)
+
+    def _take_step(self, router, step, *, with_why=False):
+        self.steps.append(step.__name__)
+        try:
+            step(router)
+            router.await_result(self.check)
+            if with_why:
+                self.check_why(router)
+        except AssertionError as error:
+            error.add_note("\n".join(map(str, [self.steps, *self.listings.items(), router.endpoints()])))
+            raise

@@ -44,11 +44,11 @@ def packed(mac):
 
 
 class PaperNeighbours:
-    """Stands for `Neighbours`. Every entry of the router's `table` is alive, and answers when it is asked."""
+    """Stands for `Neighbours`. Each entry of the router's `table` answers, unless it is `silent`."""
 
     def __init__(self, router, macs, changed, answered):
         self._router, self.macs, self._changed, self._answered = router, macs, changed, answered
-        self.arrivals = {}
+        self.arrivals, self.waiting = {}, []
         router.followers.append(self)
 
     def start(self):
@@ -57,17 +57,24 @@ class PaperNeighbours:
     def catch_up(self):
         table = self._router.table
         for address in [*self.macs.keys() - table.keys(), *table]:
-            mac, arrival = table.get(address, (None, None))
-            if (self.macs.get(address), self.arrivals.get(address)) != (mac, arrival):
+            if self.arrivals.get(address) != ((table[address],) if address in table else None):
                 self.macs.pop(address, None)
                 self.arrivals.pop(address, None)
-                if mac:
-                    self.macs[address], self.arrivals[address] = mac, arrival
+                if address in table:
+                    self.macs[address], self.arrivals[address] = table[address].mac, (table[address],)
                 self._changed(address)
 
     def verify(self, address):
-        if address in self.macs:
+        if address in self.macs and address not in self._router.silent:
             self._answered(address, self.macs[address])
+
+    def ask_anew(self, entries, then):
+        table = self._router.table
+        for address, link in entries:
+            self.arrivals[address], mac = (), table.pop(address).mac
+            if address not in self._router.silent:
+                table[address] = neighbours.Arrival(mac, link, next(self._router.clock))
+        self.waiting.append(then)
 
     def search(self, address):
         self._router.searches.append(address)
@@ -80,7 +87,8 @@ class PaperRouter:
         self.settings = config.read(SETTINGS, str(folder / "settings"))
         self.table, self.followers, self.searches, self.memo = {}, [], [], {}
         self.rules, self.rebuilds = None, 0
-        self._addresses, self._clock, self._written = {}, count(), set()
+        self.silent, self.clock = set(), count()
+        self._addresses, self._written = {}, set()
 
     # These two make it the rulebook's enforcer, and the third its keeper.
     def apply(self, _force):
@@ -109,6 +117,10 @@ class PaperRouter:
     def settle(self):
         """Do what the daemon's task does after news."""
         for _ in range(10):
+            for follower in self.followers:
+                follower.catch_up()
+                while follower.waiting:
+                    follower.waiting.pop()()
             if self.rules.machines.news.is_set():
                 self.rules.machines.news.clear()
                 self.run(self.rules.update_machines())
@@ -130,13 +142,30 @@ class PaperRouter:
 
     def see(self, mac, link, *addresses):
         """Give a machine these addresses in the neighbour table, and none that it had before."""
-        self.table = {address: entry for address, entry in self.table.items() if entry[0] != packed(mac)}
-        for address in addresses:
-            self.table[ip_address(address).packed] = packed(mac), neighbours.Arrival(link, next(self._clock))
+        self.table = {address: entry for address, entry in self.table.items() if entry.mac != packed(mac)}
+        self.hear(mac, link, *addresses)
+
+    def hear(self, mac, link, *addresses):
+        """Let a machine speak from some addresses. As in the kernel, that changes no entry that it has."""
+        for address in (ip_address(each).packed for each in addresses):
+            self.silent.discard(address)
+            if self.table.get(address, ())[:2] != (packed(mac), link):
+                self.table[address] = neighbours.Arrival(packed(mac), link, next(self.clock), is_unasked=True)
         for follower in self.followers:
             follower.catch_up()
         if self.rules is not None:
             self.settle()
+
+    def unplug(self, machine):
+        """Take a machine from its link. Its entries stay until `await_result`."""
+        self.silent.update(ip_address(machine.address(version)).packed for version in (4, 6))
+
+    def await_departure(self, _machine):
+        self.await_result(lambda _: None)
+
+    def plug(self, machine):
+        """Connect a machine, and let it speak. It keeps the entries that it has elsewhere."""
+        self.hear(machine.mac, machine.link, machine.address(), machine.address(6))
 
     def place(self, machine):
         if machine.link != TUNNEL:
@@ -158,7 +187,7 @@ class PaperRouter:
 
     def recipient(self, text):
         """Return whom a command means by the name of a file or by an address, or None if it refuses."""
-        force, macs = self.rules.force, {address: mac for address, (mac, _) in self.table.items()}
+        force, macs = self.rules.force, {address: each.mac for address, each in self.table.items()}
         if text[0].isalpha() and ":" not in text:
             return recipients.by_name(force.endpoints, force.policy, text)
         with suppress(DnsproxyError):
@@ -224,6 +253,10 @@ class PaperRouter:
         return not self.rules.force.gaps
 
     def await_result(self, check):
+        if self.silent:
+            self.table = {address: each for address, each in self.table.items() if address not in self.silent}
+            self.silent.clear()
+            self.settle()
         check(self)
 
 

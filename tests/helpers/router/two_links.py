@@ -92,6 +92,19 @@ class TwoLinks(Home):
             default, gateway = ("default", f"10.{link}.0.1") if version == 4 else ("::/0", f"fd00:{link}::1")
             namespace.batch([f"route replace {default} via {gateway}"])
 
+    def unplug(self, machine):
+        self.router.batch([f"link set {self.namespace_of(machine).name} nomaster"])
+
+    def await_departure(self, machine):
+        """Wait until the daemon's questions have made all entries of an unplugged machine fail."""
+        command = "ip", "neighbour", "show", "dev", f"x{machine.link}"
+        wait_for(lambda: machine.mac not in self.router.run(*command).stdout, f"the departure of {machine}")
+
+    def plug(self, machine):
+        """Connect a machine, and let it speak."""
+        self.place(machine)
+        self.answers(machine, 4, "hello.test")
+
     def answers(self, machine, version, name):
         """Tell whether the router gives a machine the address of a name."""
         source = None if machine == "host" else machine.address(version)
