@@ -7,7 +7,7 @@ from itertools import product
 import pytest
 from helpers.patience import PATIENCE, wait_for
 from helpers.policies.machine_walk import NAMES, TUNNEL, Machine
-from helpers.router.home import document, native
+from helpers.router.home import document, native, passes
 from helpers.router.sites import ask_admin, open_connection
 from helpers.router.two_links import REPEATER, TARGETS, two_links
 from releases.scenario import RELEASE_0_13, with_code_of
@@ -332,6 +332,38 @@ def test_a_restricted_link_has_its_ipv6_from_the_first_packet(router, pc):
     router.router.run("nft", "flush ruleset")
     router.dnsproxy("firewall", "close", "--config", router.config)
     assert [router.connects(each, 6, B) for each in (new, elsewhere, pc)] == [False, True, True]
+
+
+def test_close_keeps_the_table_of_a_killed_daemon_and_a_start_or_off_ends_it(router, tv, pc):
+    def close(config):
+        command = "firewall", "close", "--config", config, "--state", router.directory / "none"
+        return router.dnsproxy(*command, check=False)
+
+    def chains():
+        return router.router.run("nft", "list chains").stdout
+
+    router.edit(files(tv=short(tv.mac, allow=[A])))
+    assert names_of(router, tv) == [A]
+    router.kill()
+    assert router.connects(tv, 4, A)
+    for _ in range(2):
+        done = close(router.config)
+        assert done.returncode == 0, done.stderr
+        assert (router.connects(tv, 4, A), router.connects(pc, 4, A)) == (False, True)
+    assert "chain ep.default/tv" in chains()  # Such chains may be all that restricts a service or a user.
+
+    (broken := router.directory / "broken.yaml").write_text("[")
+    assert "all forwarding is closed" in close(broken).stdout
+    assert not passes(router.namespace_of(pc), TARGETS[A][4])
+    router.log.unlink()
+    router.start()
+    wait_for(lambda: "-gate-" not in chains(), "the end of the closing rules")
+    assert (names_of(router, tv), names_of(router, pc)) == ([A], NAMES)
+
+    router.kill()
+    assert close(router.config).returncode == 0
+    assert "removed" in router.run("firewall", "off")
+    assert chains() == ""
 
 
 def test_a_device_that_comes_later_and_uses_only_the_other_version_is_found(router, pc):

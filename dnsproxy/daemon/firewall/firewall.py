@@ -30,6 +30,7 @@ from dnsproxy.errors import (
 from dnsproxy.firewall import checks, disguise, managed, ruleset
 from dnsproxy.firewall.chains import PROHIBITED, Chain, Hook, Queue
 from dnsproxy.firewall.closed import CONTAINERS, for_containers
+from dnsproxy.firewall.common import COUNTED
 from dnsproxy.firewall.maps import AUDITED_FLOWS, FLOODING, LINKED, neighbour_sets
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.linux import cgroups, host, interfaces, version
@@ -585,21 +586,27 @@ def close(config: Config, machines: ruleset.Firewall) -> None:
         bridges = boot.engine_bridges(config)
         # Without containers, this only marks the packets between the neighbours on a bridge.
         if bridges or (machines.chains and config.firewall.inside):
-            asyncio.run(_enforce(for_containers(config.sets.table, bridges)))
+            asyncio.run(_load_until_start(for_containers(config.sets.table, bridges)))
 
 
 def close_forwarding(config: Config) -> None:
     """Forward nothing at all until a daemon starts: for a boot at which the interfaces are not known."""
     chain = Chain(((PROHIBITED,),), hook=Hook("filter", "forward", 0))
     with build.lock_table(config, ()):
-        asyncio.run(_enforce(ruleset.Firewall(config.sets.table, {"dnsproxy/closed": chain})))
+        asyncio.run(_load_until_start(ruleset.Firewall(config.sets.table, {"dnsproxy/closed": chain})))
 
 
-async def _enforce(firewall: ruleset.Firewall) -> None:
+async def _load_until_start(firewall: ruleset.Firewall) -> None:
+    """Load some rules into the daemon's table, or beside it if a stopped daemon has left its rules there."""
     sets = NftSets()
     try:
         kept = NftFirewall(sets, firewall.table)
         await kept.claim()
-        await kept.enforce(firewall)
+        chains, _ = await kept.read(())
+        # Only a daemon writes this chain. Its rules stay, since nothing else restricts services and users.
+        if COUNTED["refused"] in chains:
+            await gate.close_forwarding(sets, firewall)
+        else:
+            await kept.enforce(firewall)
     finally:
         await sets.close()

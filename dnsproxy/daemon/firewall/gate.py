@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dnsproxy.config import Config
@@ -83,8 +84,16 @@ def close_machines(firewall: Firewall) -> None:
 
 
 async def open_machines(sets: NftSets, table: TableId) -> bool:
-    """Open the devices and this host, and tell whether a boot had closed them."""
-    return await _kept(sets, closed.gate_table(table, closed.MACHINES)).remove()
+    """Open the devices and this host, and tell whether a boot or `firewall close` had closed them."""
+    had_machines = await _kept(sets, closed.gate_table(table, closed.MACHINES)).remove()
+    had_forwarding = await _kept(sets, closed.gate_table(table, closed.FORWARDING)).remove()
+    return had_machines or had_forwarding
+
+
+async def close_forwarding(sets: NftSets, firewall: Firewall) -> None:
+    """Load a firewall that was made for the daemon's table into a table beside it."""
+    beside = replace(firewall, table=closed.gate_table(firewall.table, closed.FORWARDING))
+    await _kept(sets, beside.table).enforce(beside)
 
 
 async def _set_closed(firewall: Firewall, *, must_close: bool) -> None:
