@@ -212,11 +212,6 @@ def neighbour_query(address: bytes, link: int) -> Request:
     return neighbour_request(address, link, 0)._replace(kind=RTM_GETNEIGH)
 
 
-def neighbour_deletion(address: bytes, link: int) -> Request:
-    """Return the request that deletes a neighbour's entry."""
-    return neighbour_request(address, link, 0)._replace(kind=RTM_DELNEIGH)
-
-
 def route_in(message: netlink.Message) -> Route:
     """Return the route in a reply or event."""
     return _parse_route(*_split(message, _RTMSG.size))

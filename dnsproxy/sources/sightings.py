@@ -9,14 +9,15 @@ link although the table has forgotten it. It gets those of `lan` when it shows u
 
 A machine is on every link on which the table has an entry for it, as a NAS on a trunk is on each of its
 VLANs. But the kernel keeps the entries of a link that a machine has left, and reports nothing if it returns
-to them. So when a machine shows up on a further link, its entries on the others are deleted and asked for:
+to them. So when a machine shows up on a further link, we void its entries on the others, and ask there:
 
     it answers there at once     It is on both links, and is asked again and again, ever less often.
     it does not answer           It has moved. Its very first query already has only the new link's files.
     it speaks there by itself    It has returned, which is a move like any other. So is a late answer.
 
 Nothing tells us when a machine that is on both links leaves one. It keeps the files of that link until the
-next question there has failed.
+next question there has failed. And we can ask only for the addresses in the table, so a link without an
+entry counts only once the machine speaks there.
 """
 
 from __future__ import annotations
@@ -86,7 +87,7 @@ class Locator:
     """Follows the MAC addresses that files and Endpoints have.
 
     `neighbours` has the MAC address of each packed address. `entries_of` returns the entries of some MAC
-    addresses, the latest last. `ask_anew` deletes some entries, and calls back when their machines have had
+    addresses, the latest last. `ask_anew` voids some entries, and calls back when their machines have had
     the time to answer. It returns False if it cannot do that.
     """
 
@@ -206,9 +207,10 @@ class Locator:
     def _has_arrived(self, mac: bytes, by_link: Mapping[str, Sequence[NeighbourEntry]]) -> bool:
         """Tell whether a machine has come to a further link, and has not just answered us there."""
         further = by_link.keys() - {sighting.link.name for sighting in self._sightings.get(mac, ())}
-        if mac not in self._asked:
+        new_link = self._asked.get(mac)  # We read this once, because we may be in a thread.
+        if new_link is None:
             return bool(further)
-        for name in further - {self._asked[mac]}:
+        for name in further - {new_link}:
             has_answered = any(not entry.is_unasked for entry in by_link[name])
             if not has_answered:
                 return True

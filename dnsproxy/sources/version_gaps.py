@@ -1,7 +1,8 @@
 """Finds the clients that no MAC address can tie to their addresses of the other IP version.
 
 They are in a *place* where machines cannot be told apart: behind a repeater, behind another router, or in a
-tunnel. Such a client has a *gap* if all of this holds:
+tunnel. The addresses of one machine on a trunk are in such a place too, if they have different policies. Such
+a client has a *gap* if all of this holds:
 
 1. This host routes a network of the other IP version to the same place.
 2. The endpoint of that network allows something that is refused to the client.
@@ -110,7 +111,7 @@ class GapFinder:
     def _behind_mac(
         self,
         mac: bytes,
-        addresses: Iterable[bytes],
+        addresses: Sequence[bytes],
         routes: Sequence[InsideRoute],
         neighbours: Mapping[bytes, bytes],
     ) -> _Place:
@@ -130,8 +131,7 @@ class GapFinder:
         for endpoint, own in clients.items():
             unseen = (each for each in endpoint.prefixes if _may_be_anywhere(each, neighbours))
             own.extend(client for client in unseen if any(map(client.overlaps, networks)))
-        reason = f"other machines send with its MAC address {mac.hex(':')} too: connect it directly, or"
-        return _Place(networks, clients, reason, mac)
+        return _Place(networks, clients, _why_mac_proves_nothing(mac, addresses, on_links), mac)
 
     def _find_remote_places(self, routes: Sequence[tuple[InsideRoute, bytes | None]]) -> list[_Place]:
         """Return the tunnels and the other routers. Each route comes with the MAC address of its gateway."""
@@ -243,6 +243,16 @@ def _find_owner(
     table: EndpointTable, covering: Mapping[Network, Endpoint], network: Network
 ) -> Endpoint | None:
     return covering.get(network) or owner_of_network(table, network)
+
+
+def _why_mac_proves_nothing(mac: bytes, addresses: Iterable[bytes], on_links: Sequence[InsideRoute]) -> str:
+    """Return the `reason` of the place behind a MAC address that has addresses of several endpoints."""
+    in_ipv4 = [ip_network(address) for address in addresses if len(address) == 4]
+    links = {route.interface for route in on_links if any(map(route.network.overlaps, in_ipv4))}
+    # A single machine on a trunk has one IPv4 address on each of its links.
+    if len(links) > 1 and len(links) == len(in_ipv4):
+        return f"its MAC address {mac.hex(':')} is on {' and '.join(sorted(links))}:"
+    return f"other machines send with its MAC address {mac.hex(':')} too: connect it directly, or"
 
 
 def _may_be_anywhere(prefix: Network, neighbours: Mapping[bytes, bytes]) -> bool:

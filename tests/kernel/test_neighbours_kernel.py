@@ -287,6 +287,36 @@ def test_a_router_is_still_one_while_it_is_verified():
         asyncio.run(main())
 
 
+def test_a_router_is_still_one_while_it_is_asked_for_anew():
+    async def main():
+        with closing(Neighbours({}, lambda address: None)) as table:
+            table.start()
+            table.ask_anew([(address("2001:db8::77"), socket.if_nametoindex("near"))], lambda: None)
+            table.catch_up()
+            assert address("2001:db8::77") not in table.arrivals
+        assert "router" in entry_of("2001:db8::77")
+
+    with cable():
+        ip("neigh", "replace", "2001:db8::77", "lladdr", MAC, "dev", "near", "nud", "stale", "router")
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize("where", ["192.0.2.5", "2001:db8::5"])
+def test_an_answer_is_told_from_what_a_machine_has_said_by_itself(where):
+    async def main():
+        found = asyncio.Event()
+        with closing(Neighbours({}, lambda _: None, lambda _address, _mac: found.set())) as table:
+            table.start()
+            assert [each.is_unasked for each in table.arrivals[address(where)]] == [True]
+            table.ask_anew([(address(where), socket.if_nametoindex("near"))], lambda: None)
+            await soon(found.wait())
+            assert [each.is_unasked for each in table.arrivals[address(where)]] == [False]
+
+    with cable():
+        ip("neigh", "replace", where, "lladdr", MAC, "dev", "near", "nud", "stale")
+        asyncio.run(main())
+
+
 @pytest.mark.parametrize("where", ["192.0.2.5", "2001:db8::5"])
 def test_a_machine_is_found_after_its_entry_has_failed(where):
     async def main():

@@ -193,6 +193,13 @@ def test_the_advice_for_a_trunk_works_and_is_given_only_if_the_links_differ(rout
     assert (advice_on_links(router), gaps(router)) == ([], {})
 
 
+def test_a_machine_on_a_trunk_that_is_listed_only_in_ipv4_is_not_taken_for_a_repeater(router):
+    router.plug(ON_SECOND)
+    edit(router, vlan=short("10.1.0.0/24", allow=[A, C]), tv=short("10.1.0.5", "10.2.0.5", deny=[C]))
+    reasons = {gap.partition(", since ")[2] for gap in gaps(router).values()}
+    assert reasons == {f"its MAC address {TV} is on x1 and x2: add its IPv6 addresses"}
+
+
 def test_a_mac_address_that_is_listed_later_gets_nothing_of_a_link_that_it_has_left(router):
     links = {"first": short("10.1.0.0/24", allow=[A]), "second": short("10.2.0.0/24", allow=[B])}
     edit(router, **links)

@@ -34,14 +34,19 @@ def _machines_on_several_links(daemon: Daemon) -> Iterator[Finding]:
     """Yield the MAC addresses that get on one of their links what was written for another."""
     locator = daemon.rulebook.machines.locator
     directory, whereabouts = locator.directory, locator.in_force
+    if directory is None:
+        return
     for mac, sightings in sorted(whereabouts.by_mac.items()):
-        if directory is None or len(sightings) == 1 or mac not in directory.holders:
+        if len(sightings) == 1 or mac not in directory.holders:
             continue
         places = (directory.around_sighting(mac, each, whereabouts) for each in sightings)
         if len({directory.sources_of(present) for _, present in places}) > 1:
             links = " and ".join(sighting.link.name for sighting in sightings)
             message = f"{mac.hex(':')} is on {links}, so the policies of each link apply to it on all of them"
-            fix = "to give it only those of each link, list its IP addresses instead of its MAC address"
+            fix = (
+                "to give it only those of each link, replace its MAC address by its IPv4 and IPv6 "
+                "addresses on all these links"
+            )
             yield Finding("several-links", "warning", mac.hex(":"), message, fix)
 
 
