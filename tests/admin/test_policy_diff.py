@@ -246,6 +246,17 @@ async def test_the_daemon_opens_no_list(tmp_path):
         await compare(World().state, {f"{tmp_path}/new.yaml": native("ci", {"file": "names.txt"})}, {})
 
 
+@pytest.mark.parametrize(
+    ("comments", "error"),
+    [(["ä" * (8 << 20)], "is larger than 16 MiB"), (["x" * (15 << 20)] * 5, "64 MiB for all policy files")],
+    ids=["one file", "all files"],
+)
+async def test_files_that_the_daemon_would_not_read_are_refused(comments, error):
+    files = {f"{number}.yaml": f"{native('ci')}\n# {text}" for number, text in enumerate(comments)}
+    with pytest.raises(DocumentError, match=error):
+        await compare(World().state, files, {})
+
+
 async def test_a_denial_of_a_cname_target_loses_the_name_that_leads_to_it():
     world = await having_used(CI + native("ci", "a.test"))
     world.exchange.aliases.add(

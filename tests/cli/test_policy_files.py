@@ -22,7 +22,7 @@ from dnsproxy.explain.entries.recipients import Recipient
 from dnsproxy.explain.why.targets import read_target
 from dnsproxy.install.doctor import checks
 from dnsproxy.install.doctor.settings import checked_files
-from dnsproxy.rules import containers, documents, parsing
+from dnsproxy.rules import containers, documents, loading, parsing
 
 SETTINGS = """
 listen: ["10.1.0.1:53"]
@@ -177,6 +177,13 @@ def test_a_command_parses_each_unchanged_file_once(run, monkeypatch, writer):
     calls = calls_of(monkeypatch, parsing, "_split")
     assert run(*WRITERS[writer])[0] == 0
     assert [parsed.text for parsed, _ in calls].count(ENDPOINT) == 1
+
+
+@pytest.mark.parametrize("writer", WRITERS)
+def test_a_command_compiles_the_files_once_before_its_change_and_once_after(run, monkeypatch, writer):
+    calls = calls_of(monkeypatch, loading, "assemble")
+    assert run(*WRITERS[writer])[0] == 0
+    assert len(calls) == 2
 
 
 def test_a_link_stays_a_link(add_entry, policy, tmp_path):

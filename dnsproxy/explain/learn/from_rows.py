@@ -33,10 +33,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from dnsproxy.config import Config
+    from dnsproxy.explain.entries.versions import PolicyVersions
     from dnsproxy.explain.learn.learn import Observation
     from dnsproxy.explain.learn.rows import ChangedAnswerRow, RecordRow
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.parsing import ParsedFile
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,7 +61,7 @@ class Situation:
     endpoint: Endpoint
     is_audited: bool  # All that it does outside of its policies is recorded.
     is_timed: bool  # Its policies are enforced, so only the rows from a timed audit count.
-    parsed: Mapping[str, ParsedFile] | None = None  # the files that need not be parsed again
+    versions: PolicyVersions | None = None  # with what the caller has loaded already
     host_watch: bare_addresses.HostWatch = field(default_factory=bare_addresses.HostWatch)
     # These two are functions, because the command has to ask the daemon, and seldom needs the answers.
     running: Callable[[], Sequence[Endpoint]] = list  # all endpoints of the daemon
@@ -97,7 +97,7 @@ def learn_from_rows(
         is_timed=situation.is_timed,
         running=situation.running,
         review_path=review_path,
-        parsed=situation.parsed,
+        versions=situation.versions,
         saw_connections=watch.is_on or bool(bare),
         used_names=record.used_names,
     )

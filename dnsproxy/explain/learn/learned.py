@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections import defaultdict
 from dataclasses import dataclass, replace
 from functools import partial
@@ -19,13 +18,12 @@ from dnsproxy.explain.entries.proposal import (
     is_only_looked_up,
     propose,
 )
+from dnsproxy.explain.entries.versions import PolicyVersions
 from dnsproxy.explain.learn import changing_ports, learn, lost_names, nts_needs, working_units
 from dnsproxy.explain.learn.changed_answers import ChangedAnswers, server_warnings
-from dnsproxy.explain.learn.dyndns_needs import DynDnsNeeds
 from dnsproxy.explain.learn.guesses import PortGuesses
 from dnsproxy.explain.learn.reviewed import Review
 from dnsproxy.explain.learn.senders import SenderRemarks
-from dnsproxy.explain.own_rules.inspection import passes_daemon
 from dnsproxy.linux import hosts_file
 from dnsproxy.proxy.records.seen import AUDIT_ENTRIES, ENTRIES
 from dnsproxy.rules.default_sets import DefaultSets, default_sets
@@ -34,7 +32,6 @@ from dnsproxy.rules.groups import PRIVATE
 from dnsproxy.rules.own_sets import restricting_sets
 from dnsproxy.rules.singling import is_one_machine
 from dnsproxy.sources import inputs
-from dnsproxy.sources.docker import labels
 from dnsproxy.sources.inside import inside_prefixes
 from dnsproxy.wire import names
 
@@ -45,9 +42,9 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config
     from dnsproxy.explain.entries.proposal import Proposal
+    from dnsproxy.explain.learn.dyndns_needs import DynDnsNeeds
     from dnsproxy.explain.learn.learn import Need, Observation
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.parsing import ParsedFile
     from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.selection import Selection
 
@@ -97,7 +94,7 @@ class _ChosenEntries:
     denied: dict[str, str]  # the subjects that a denial covers, each with the reason
     doubted: dict[str, str]  # the other subjects that get no entry
     replaced_servers: list[str]  # the DNS servers that it has asked, and cannot keep once it is enforced
-    of_daemon: DynDnsNeeds
+    of_daemon: DynDnsNeeds | None
 
 
 def learn_rules(
@@ -114,7 +111,7 @@ def learn_rules(
     is_timed: bool = False,
     running: Callable[[], Sequence[Endpoint]] = list,
     review_path: Path | None = None,
-    parsed: Mapping[str, ParsedFile] | None = None,
+    versions: PolicyVersions | None = None,
     saw_connections: bool = False,
     used_names: Collection[bytes] = (),
 ) -> LearnedRules:
@@ -123,8 +120,8 @@ def learn_rules(
     `variants` are names that only a search list has made, each with the name that the program wanted. An
     endpoint that `is_audited` gets rules even if it needs no entry, because only those end its audit.
     If the audit `is_timed`, the entries are saved so that no other `running` endpoint gets them. With a
-    `review_path`, they are offered for that file, including those that the user has left out before. The
-    daemon passes the files that it has `parsed`, since a long list would take seconds. If it
+    `review_path`, they are offered for that file, including those that the user has left out before. A
+    caller that has loaded the files passes their `versions`. If the daemon
     `saw_connections` without our firewall, the caller reports them. Those of the `used_names` that the new
     rules would take away get entries too.
     """
@@ -137,7 +134,8 @@ def learn_rules(
     audited = [seen for seen in audited if seen.subjects[0] not in variants]
     refused = [seen for seen in refused if seen.subjects[0] not in variants]
 
-    steps = _Steps(settings, endpoint, running, parsed, is_timed=is_timed, review_path=review_path)
+    versions = versions or PolicyVersions(settings)
+    steps = _Steps(versions, endpoint, running, is_timed=is_timed, review_path=review_path)
     chosen = steps.choose_entries(audited, searched, variants, wildcards, answers, senders)
     change, review = steps.change_of_file(chosen, is_audited=is_audited)
     policy = steps.policy_after(change)
@@ -178,29 +176,25 @@ class _Steps:
 
     def __init__(
         self,
-        settings: Config,
+        versions: PolicyVersions,
         endpoint: Endpoint,
         running: Callable[[], Sequence[Endpoint]],
-        parsed: Mapping[str, ParsedFile] | None,
         *,
         is_timed: bool,
         review_path: Path | None,
     ) -> None:
-        self.settings, self.endpoint, self.parsed = settings, endpoint, parsed
+        settings = versions.settings
+        self.settings, self.endpoint, self.versions = settings, endpoint, versions
         self.is_timed, self.review_path, self.running = is_timed, review_path, running
         self.home = homes.home_of(endpoint)
         self.edits_policy = is_timed and self.home is Home.FILE
-        self.texts = (
-            dict(inputs.policies(settings)) if self.edits_policy else policy_texts(settings, endpoint)
-        )
-        self.table, self.policy = inputs.load(
-            list(self.texts.items()), settings, lenient=True, parsed=parsed, for_edit=True
-        )
+        self.texts = versions.on_disk if self.edits_policy else versions.texts_for(endpoint)
+        self.table, self.policy = versions.load(self.texts)
         self.governed = inputs.governs(settings.firewall, endpoint)
         # A policy or a set that another running endpoint shares must not get the new entries.
         self.with_running = self.policy
         if self.edits_policy or any(statement.sets for statement in self.policy.selecting(endpoint)):
-            self.with_running = saving.load(settings, self.texts, running(), parsed)
+            self.with_running = versions.policy(self.texts, running())
         self.sets = default_sets(self.with_running, endpoint)
         self.omitted = left_out.places(self.texts, self.policy, endpoint)
         self.needs = partial(
@@ -234,12 +228,8 @@ class _Steps:
             in_hosts=_hosts_names(endpoint),
             guesses=PortGuesses(allowable).about,
         )
-        of_daemon = DynDnsNeeds()
-        if endpoint.is_host and not self.governed:
-            of_daemon = DynDnsNeeds.of(settings, documents.load(self.texts.items()).domains)
-            if (of_daemon.entries or of_daemon.unnamed) and passes_daemon(settings):
-                of_daemon = DynDnsNeeds()
-        entries += of_daemon.missing(policy, endpoint, [proposal for proposal, _ in entries])
+        if of_daemon := self._needs_of_daemon():
+            entries += of_daemon.missing(policy, endpoint, [proposal for proposal, _ in entries])
         # The user's own sets hold no ports. And an empty record has to stay empty, since it gets a warning.
         if self.governed and wanted:
             entries += nts_needs.entries(policy, self.table, endpoint, wanted)
@@ -252,6 +242,18 @@ class _Steps:
         return _ChosenEntries(
             entries, proposals, allowable, wanted, lines, denied, doubted, replaced, of_daemon
         )
+
+    def _needs_of_daemon(self) -> DynDnsNeeds | None:
+        """Return what DynDNS and the hooks need, if the user's rules judge them as a part of the host."""
+        if not self.endpoint.is_host or self.governed:
+            return None
+        # These bring aiohttp and pyroute2, which would double the time of the command for other endpoints.
+        from dnsproxy.explain.learn.dyndns_needs import DynDnsNeeds  # noqa: PLC0415
+        from dnsproxy.explain.own_rules.inspection import passes_daemon  # noqa: PLC0415
+
+        needs = DynDnsNeeds.of(self.settings, documents.load(self.texts.items()).domains)
+        has_needs = bool(needs.entries or needs.unnamed)
+        return needs if has_needs and not passes_daemon(self.settings) else None
 
     def _with_usual_port(self, entry: Proposal) -> Proposal:
         """Guess a port if none was seen, as a single rule does. Without one, `cidrs` would open nothing."""
@@ -307,7 +309,7 @@ class _Steps:
         """Return the rules that a change leads to. Raises if it must not be made."""
         if change is None:
             return self.policy
-        policy = saving.load(self.settings, {**self.texts, str(change.path): change.after}, (), self.parsed)
+        policy = self.versions.policy({**self.texts, str(change.path): change.after})
         if self.edits_policy:
             saving.check_change(change, self.with_running, policy, self.endpoint)
         elif self.home is Home.FILE and change.before is not None:
@@ -338,7 +340,8 @@ class _Steps:
         found += server_warnings(chosen.replaced_servers)
         found += address_warnings(chosen.proposals, server_names.checks_by_port(policy, endpoint))
         found += _about_own_rules(policy, endpoint, sets, governed=governed, saw_connections=saw_connections)
-        found += chosen.of_daemon.warnings(policy, endpoint)
+        if chosen.of_daemon:
+            found += chosen.of_daemon.warnings(policy, endpoint)
         if self.review_path is None:
             brought_back = left_out.brought_back(self.texts, self.policy, policy, endpoint)
             found += (f"Warning: {text}." for text in brought_back)
@@ -464,26 +467,6 @@ def _port_warnings(
         else:
             entry = proposal.as_label_entry() if home is Home.LABEL else proposal.as_entry()
             yield f"  To allow all its ports, add this entry: {entry}"
-
-
-def policy_texts(settings: Config, endpoint: Endpoint) -> dict[str, str]:
-    """Return the policy files, and a text that stands for the endpoint's policies outside of them."""
-    home, texts = homes.home_of(endpoint), dict(inputs.policies(settings))
-    if home is Home.LABEL:
-        # Its record can be older than its labels, so they may allow a part of it by now.
-        texts[home.value] = json.dumps(labels.enforced_document(endpoint))
-    elif home is Home.CLUSTER:
-        # A pod's policies are in its cluster. They allow nothing of the record, so an empty one can stand in.
-        texts[home.value] = homes.egress_policy(
-            "learning", endpoint.namespace, homes.selector(endpoint), allow="[]"
-        )
-    elif endpoint.is_local:
-        # A unit that is learned from the host's record may have no policy yet. Without this empty one, it
-        # would be allowed everything, and would seem to need no entry.
-        texts["unit"] = homes.egress_policy(
-            "learning-unit", endpoint.namespace, homes.selector(endpoint), audit=True, allow="[]"
-        )
-    return texts
 
 
 def _refused_part(policy: Policy, endpoint: Endpoint, need: Need) -> str:

@@ -12,6 +12,7 @@ from dnsproxy.daemon import last_machines
 from dnsproxy.daemon.moves import keeping_addresses
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.entries import recipients, saving
+from dnsproxy.explain.entries.versions import PolicyVersions
 from dnsproxy.explain.why.why import why
 from dnsproxy.linux import neighbours, routes
 from dnsproxy.rules.clients import from_text
@@ -225,7 +226,7 @@ class PaperRouter:
         loaded = inputs.load(list(texts.items()), self.settings)
         table = last_machines.as_in_daemon(*loaded, self.settings, self.rules.grants.machines())
         endpoint = who._replace(endpoint=table.claims[who.endpoint.key]).as_endpoint()
-        policy = saving.load(self.settings, texts, table.endpoints)
+        policy = PolicyVersions(self.settings).policy(texts, table.endpoints)
         change = saving.change_for([(saving.read_entry(name)[0], "")], texts, policy, endpoint, self.policies)
         change.path.write_text(change.after)
         self.rules.change(self.settings.policy, load_documents(self.settings))
