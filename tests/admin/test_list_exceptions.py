@@ -157,7 +157,7 @@ async def test_the_target_of_a_cname_agrees_with_the_model(seed):
     view = world.view()
     for name in NAMES:
         alias, target = names.from_text(f"{name}.alias"), names.from_text(name)
-        denial = world.exchange.denied_targets.judge(view, alias, view.verdict(alias), [target])
+        denial = world.exchange.denied_targets.judge(view, alias, view.verdict(alias), [target], 0.0)
         assert bool(denial) == (name in old.denied)
         if denial:
             assert denial.denied_target == target

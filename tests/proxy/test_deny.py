@@ -119,6 +119,28 @@ def test_an_alias_is_known_as_denied_until_the_entry_or_the_cname_goes():
     assert not is_denied()
 
 
+def test_in_an_audit_an_alias_is_recorded_as_refused_until_its_cname_goes():
+    def record():
+        return [(entry.audited, entry.times) for entry in world.exchange.seen.names("default/ci")]
+
+    world = world_with("mode: audit, allow: []", TELEMETRY)
+    assert [resolve(world, "www.example.com", CLOAKED) for _ in range(3)] == ["NXDOMAIN"] * 3
+    assert record() == [(False, 3)]
+    assert resolve(world, "www.example.com", [("www.example.com.", *DIRECT[0][1:])], now=500.0) == "NOERROR"
+    assert record() == [(True, 4)]
+
+
+@pytest.mark.parametrize("mode", ["enforce", "audit"])
+def test_an_alias_is_still_known_as_denied_after_a_restart(mode):
+    specs, rows = ("mode: audit, allow: []", f"mode: {mode}, {TELEMETRY}"), {}
+    world, restarted = world_with(*specs), world_with(*specs)
+    resolve(world, "www.example.com", CLOAKED)
+    list(world.exchange.seen.take(rows, 100.0, 0.0, whole=True))
+    restarted.exchange.seen.restore({key: row for key, row in rows.items() if row}, 0.0, 200.0)
+    verdict = restarted.exchange.denied_targets.verdict(restarted.view(), from_text("www.example.com"))
+    assert (verdict.denied_target, verdict.audited) == (from_text("telemetry.example.com"), mode == "audit")
+
+
 def test_the_target_of_an_allowed_cname_is_no_exception():
     following = "allow: [{name: www.example.com, cnames: true}]"
     world = world_with(following)
