@@ -163,7 +163,11 @@ class OfDraft(Parameters):
     """A rule to make."""
 
     target: Annotated[
-        str, Field(max_length=2048, description="a name or an address, perhaps with a port or a range")
+        str,
+        Field(
+            max_length=2048,
+            description="a name or an address, perhaps with ports: 443, 80,443, 8000-8010 or *",
+        ),
     ]
     endpoint: _Client
     entry: _ShownEntry = None

@@ -32,6 +32,7 @@ async def test_a_grant_with_its_end():
     assert await allowed() == {
         "number": 1, "endpoint-id": CI, "name": "api.example.net", "port": 443,
         "until": "2001-09-09T02:13:20.000000Z", "seconds": 600.0, "by": "root", "notes": [],
+        "cautions": [],
     }  # fmt: skip
 
 

@@ -19,7 +19,6 @@ from dnsproxy.cli.learn import ALL_ALLOWED
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
 from dnsproxy.explain.entries import saving
 from dnsproxy.explain.entries.recipients import Recipient
-from dnsproxy.explain.why.targets import read_target
 from dnsproxy.install.doctor import checks
 from dnsproxy.install.doctor.settings import checked_files
 from dnsproxy.rules import containers, documents, loading, parsing
@@ -90,7 +89,7 @@ def add_entry(request, run, world):
 
     async def click():
         try:
-            draft = await drafts.draft(world.state, Recipient(world.endpoint()), read_target(NAME))
+            draft = await drafts.draft(world.state, Recipient(world.endpoint()), NAME)
             return "".join(await drafts.write(world.state, draft))
         except DocumentError as error:
             return str(error)

@@ -143,7 +143,7 @@ def test_the_audit_of_a_network_reaches_a_machine_with_a_saved_name_and_says_whe
     restrict_network(router, has_own_rules=False)
     assert who_gets(router, A) == ["tv", "pc"]
     assert "it is saved for the address 10.1.0.5" in router.run("allow", B, "-e", TV.mac, "--save")
-    assert "# this only adds names" in next(router.policies.glob("allowed_*")).read_text()
+    assert "itself refuses nothing" in next(router.policies.glob("allowed_*")).read_text()
     assert "Run `dnsproxy audit 10.1.0.5" in router.run("learn", TV.address())
     assert "10.1.0.5 has a record of its own: run `dnsproxy learn 10.1.0.5" in router.run("audit", "lan")
     assert who_gets(router, C) == ["tv", "pc"]

@@ -361,7 +361,7 @@ def test_a_client_of_a_wide_endpoint_gets_its_own_and_charts_have_a_past(gateway
         assert ask(gateway.client, "www.shut.test") == [OTHER]
 
         full_disk = {
-            "json": {"name": "x", "notes": []},
+            "json": {"name": "x", "cautions": []},
             "headers": {"Dnsproxy-Warning": "in force, not stored"},
         }
         page.route(re.compile(r"/v1/grants\?"), lambda route: route.fulfill(**full_disk))
@@ -407,9 +407,7 @@ def test_make_a_rule_goes_on_until_the_connection_passes(gateway):
         assert ask(gateway.client, "nas.shut.test") == []
         refusal(page, "nas.shut.test").get_by_role("button", name="Make a rule").click()
         dialog.get_by_role("button", name="Save").click()
-        dialog.get_by_text(f"leads to the private address {PRIVATE}").wait_for()
-        dialog.get_by_role("button", name="Make a rule").click()
-        dialog.get_by_role("button", name="Save").click()
+        dialog.get_by_role("button", name="Allow this address").click()
         dialog.wait_for(state="hidden")
         assert ask(gateway.client, "nas.shut.test") == [PRIVATE]
         open_connection(gateway.client, PRIVATE).close()

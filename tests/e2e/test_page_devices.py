@@ -76,11 +76,11 @@ def test_the_buttons_of_a_refusal_are_for_the_device_that_it_names(board, is_sav
     assert not board.reaches("www.shut.test")
     board.row("refused", "www.shut.test").get_by_text("kitchen").wait_for()
     if is_saved:
-        assert "Let machine-10-1-0-5 reach" in make_rule(board, "www.shut.test")
+        assert "Let kitchen reach" in make_rule(board, "www.shut.test")
         board.act_and_close("Save")
     else:
         board.button("refused", "www.shut.test", "Allow 10 min").click()
-        board.page.get_by_text("10.1.0.5 may reach www.shut.test").wait_for()
+        board.page.get_by_text("kitchen may reach www.shut.test").wait_for()
     assert board.who_reaches("www.shut.test") == ["client"]
 
 
@@ -96,7 +96,7 @@ def test_a_refusal_names_all_its_devices_and_its_buttons_are_for_the_first(board
         board.open()
     board.row("refused", "www.shut.test").get_by_text(f"kitchen (policy), earlier {SECOND}").wait_for()
     board.button("refused", "www.shut.test", "Allow 10 min").click()
-    board.page.get_by_text("It holds for this machine alone").wait_for()
+    board.page.get_by_text("kitchen may reach www.shut.test").wait_for()
     assert board.who_reaches("www.shut.test") == ["client"]
 
 
@@ -106,8 +106,8 @@ def test_the_page_says_before_it_saves_for_a_device_that_its_set_is_shared(board
         board.start(SHORT_NETWORK + ALLOW_OPEN + "set: '4#inet#mine#shared'\n", endpoints="")
         board.ask("www.shut.test")
         page = board.open()
-        assert "Let machine-10-1-0-5 reach" in make_rule(board, "www.shut.test")
-        note = "these sets are shared with default/policy, which can then connect to them too"
+        assert "Let kitchen reach" in make_rule(board, "www.shut.test")
+        note = "Your firewall rules then let policy connect there too."
         assert note in page.locator("#notes").text_content()
         board.act_and_close("Save")
         assert board.who_reaches("www.shut.test") == ["client"]
@@ -257,7 +257,7 @@ def test_a_rule_does_not_go_into_the_file_of_a_former_namesake(board, edited, ch
         board.ask(name, device=getattr(board.site, chosen))
         assert make_rule(board, name) == f"Let tv reach {name}:443"
         board.act_and_close("Save")
-        assert notice(board).startswith("Saved for tv:")
+        assert notice(board).startswith("Saved: tv may reach")
         assert board.who_reaches(name) == [chosen]
     assert len(list(board.site.policies.glob("saved_*"))) == 2
     board.site.dnsproxy("check", "--config", str(board.site.config))
@@ -286,7 +286,7 @@ def test_the_page_names_all_that_get_a_rule_through_an_older_file(board):
     )
     assert make_rule(board, "second.shut.test") == "Let tv, radio reach second.shut.test:443"
     board.act_and_close("Save")
-    assert notice(board).startswith("Saved for tv, radio:")
+    assert notice(board).startswith("Saved: tv, radio may reach")
     assert board.who_reaches("second.shut.test") == BOTH
 
 
@@ -327,9 +327,9 @@ def test_saved_is_said_only_once_the_device_reaches_the_name(board):
     page = board.open()
     make_rule(board, "nas.shut.test")
     board.act("Save")
-    page.get_by_text(f"leads to the private address {PRIVATE}").wait_for()
+    page.locator("#answer").get_by_text(f"at the private address {PRIVATE}").wait_for()
     assert ("Saved" in notice(board), board.who_reaches("nas.shut.test")) == (False, [])
-    board.act_and_close("Make a rule", "Save")
+    board.act_and_close("Allow this address")
     assert ("Saved" in notice(board), board.who_reaches("nas.shut.test")) == (True, ["client"])
 
     # A grant cannot open that address for the other device, and its notice names the button that can.

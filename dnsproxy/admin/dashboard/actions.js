@@ -92,7 +92,28 @@ async function copy(text, instruction) {
 const nameOf = ({name, shown, names = []}) => (name ? [name] : shown === undefined ? names : [shown]).find(each => /^[-\w.]+$/.test(each));
 
 // A note of the daemon may begin with a name or an address, which keeps its spelling.
-const asSentence = note => `${note.replace(/^(it|the|no|if|your|a) /, word => word[0].toUpperCase() + word.slice(1))}.`;
+const asSentence = note => `${inOwnWords(note).replace(/^(it|the|no|if|your|a|nothing) /, word => word[0].toUpperCase() + word.slice(1))}.`;
+
+// The daemon's sentences name endpoints by their keys. A command between backticks has to keep them.
+const inOwnWords = text => text.replace(/`[^`]*`|(?<![\w/])default\/[-\w.]*\w/g, found => found.startsWith("`") ? found : calledBy(found));
+
+// Return what the page calls an endpoint or an address. The user has never chosen a name such as `machine-10-1-0-5`.
+function calledBy(who) {
+  const key = who.replace(/~[0-9a-f]{16}$/, ""), endpoint = endpoints.find(each => each["endpoint-id"] === key);
+  if (endpoint && !endpoint.machine) return short(key);
+  // An IPv4 address is in the name of its endpoint, which a draft has before it exists.
+  const machine = endpoint?.machine ?? key.replace(/^default\/machine-(\d+)-(\d+)-(\d+)-(\d+)$/, "$1.$2.$3.$4");
+  return [machine, ...endpoint?.neighbours ?? []].map(address => hostnames.get(address)).find(Boolean) ?? short(machine);
+}
+
+// Say what an entry or a grant allows, as in "reach example.com:443". `ports` null: every port.
+function reachText({subject, ports, cidrs = []}) {
+  const where = cidrs.length ? ` at the private ${cidrs.length > 1 ? "addresses" : "address"} ${cidrs.join(", ")}` : "";
+  if (ports === null) return `reach ${subject} on every port${where}`;
+  if (!ports.length) return `look up ${subject}`;
+  if (ports.length > 1) return `reach ${subject} on ${portsText(ports)}${where}`;
+  return `reach ${subject.includes(":") ? `[${subject}]` : subject}:${ports[0]}${where}`;
+}
 
 // Allow what was refused: the name, on the port of the connection if it was one.
 async function allow(row) {
@@ -103,15 +124,15 @@ async function allow(row) {
     error.message = error.message.replace(/(?<=which no grant opens): add .*/, ". Click Make a rule instead.");
     throw error;
   });
-  const made = await answer.json();
-  tell([`${short(endpoint)} may reach ${made.name} for ten minutes.`, ...made.notes.map(asSentence), ...warnings(answer)].join("\n"));
+  const made = await answer.json(), granted = made.port ? `reach ${grantName(made)}` : reachText({subject: made.name, ports: null});
+  tell([`${calledBy(endpoint)} may ${granted} for ten minutes.`, ...made.cautions.map(asSentence), ...warnings(answer)].join("\n"));
   share(await getLists());
 }
 
 async function audit(endpoint) {
-  const answer = await ask("POST", "/v1/audits", {endpoint, seconds: AUDIT}), name = short(endpoint);
+  const answer = await ask("POST", "/v1/audits", {endpoint, seconds: AUDIT}), name = calledBy(endpoint);
   const next = "Use it now, and then click Review to add what was missing.";
-  const notes = (await answer.json()).audits.flatMap(each => each.notes).map(asSentence);
+  const notes = (await answer.json()).audits.flatMap(each => each.cautions).map(asSentence);
   tell([`For 30 minutes, the traffic of ${name} passes and is recorded.`, next, ...notes, ...warnings(answer)].join("\n"));
   share(await getLists());
 }
@@ -177,21 +198,47 @@ function nextStep(asked, {entry, advice}) {
 }
 
 // A file is shown first, and written only after a click.
-function offer(path, asked, {file, text, entry, writable, instruction, caution, note, obstacle}, dialog) {
+function offer(path, asked, {file, text, entry, writable, instruction, caution, note, obstacle}, {saveLabel = "Save", ...dialog}) {
   const write = async isWanted => {
-    const {endpoints} = await (await ask("POST", path, {...asked, entry})).json();
-    // Only now may the daemon ask for a name that was denied, and so learn that its address is private.
-    const {endpoint} = asked, target = asked.target?.replace(/:\d+-\d+.*/, "");  // `why` takes no range, so it judges the name.
-    const found = target ? await get("/v1/why", {endpoint, target}) : {fine: true};
-    tell(found.fine ? `Saved for ${endpoints.map(short).join(", ")}: ${file} is in effect.` : `${file} has the entry, but the connection still fails.`);
-    if (!found.fine && isWanted()) showWhy({endpoint, target}, found);
+    const saved = await (await ask("POST", path, {...asked, entry})).json();
+    const staysOpen = await reportSaved(asked, saved, isWanted);
     getLists().then(share, tell);  // not awaited: the open dialog would block the page meanwhile
-    return !found.fine;
+    return staysOpen;
   };
   const confirm = () => openDialog({about: file, answer: "Stop restricting this device?", lead: caution, act: "Stop restricting it", done: write});
-  const action = writable ? {act: "Save", done: caution ? confirm : write}
+  const action = writable ? {act: saveLabel, done: caution ? confirm : write}
     : {act: "Copy", done: () => copy(text, instruction || `Save it as ${file}.`), advice: instruction || `Save this file as root.\n${obstacle}`};
-  openDialog({about: file, text, notes: [caution, note].filter(Boolean), ...action, ...dialog});
+  openDialog({about: file, text, notes: [caution, note].filter(Boolean).map(inOwnWords), ...action, ...dialog});
+}
+
+// `why` judges one port at a time. For a range or every port, it judges the name.
+function questionsFor({endpoint, target}) {
+  const [, host, ports] = target.match(/^(.+):(\*|\d[^:\]]*)$/) ?? [];
+  const targets = ports?.split(",").map(port => /[-*]/.test(port) ? host : `${host}:${port}`) ?? [target];
+  return [...new Set(targets)].map(each => ({endpoint, target: each}));
+}
+
+// Say what a saved file has achieved, by the judgement of `why`. Return true if the dialog has a next step.
+async function reportSaved(asked, saved, isWanted) {
+  for (const question of asked.target ? questionsFor(asked) : []) {
+    const found = await get("/v1/why", question);
+    if (found.fine) continue;
+    tell(`${saved.file} has the entry. ${asSentence(found.answer)}`);
+    // Only now may the daemon ask for a name that was denied, and so learn that its address is private.
+    const completed = found.entry ? await get("/v1/policy/draft", {...asked, advised: true}).catch(() => null) : null;
+    if (!isWanted()) return false;
+    return completed?.cidrs.length ? offerPrivateAddress(asked, completed) : showWhy(question, found);
+  }
+  const who = saved.endpoints.map(calledBy).join(", ");
+  tell(asked.target ? `Saved: ${who} may ${reachText(saved)}.\n${saved.file} is in effect.` : `Saved for ${who}: ${saved.file} is in effect.`);
+  return false;
+}
+
+// Whoever owns a name chooses its addresses, so only the user can tell whether it may lead into the network.
+function offerPrivateAddress(asked, made) {
+  const lead = `${made.subject} leads into your own network, which stays closed unless you expect this address.`;
+  offerRule(asked, made, {lead, saveLabel: "Allow this address"});
+  return true;
 }
 
 const draft = refusal => draftFor(question(refusal), newTurn());
@@ -207,23 +254,31 @@ async function draftFor(asked, isWanted) {
   if (!isWanted()) return false;
   $("port").value = "443";
   redraftOnInput($("port"), () => correctPort(asked));
-  offerRule(asked, made, made["guessed-port"] ? "porting" : "");
+  offerRule(asked, made, {view: made["guessed-port"] ? "porting" : ""});
   return true;  // the dialog stays open
 }
 
-function offerRule(asked, made, view) {
+function offerRule(asked, made, dialog) {
   // The heading has the entry that is saved, which may differ from the target in its ports, check and addresses.
-  const entry = made.entry.replace(/^\{\w+: |\}$|"/g, "");
-  offer("/v1/policy/draft", {...asked, advised: true}, made, {answer: `Let ${made.endpoints.map(short).join(", ")} reach ${entry}`, view});
+  const answer = `Let ${made.endpoints.map(calledBy).join(", ")} ${reachText(made)}`;
+  offer("/v1/policy/draft", {...asked, advised: true}, made, {answer, ...dialog});
+}
+
+// Return the ports that the user has typed as the daemon reads them, or null if they are invalid.
+function typedPorts() {
+  const text = $("port").value.trim();
+  if (/^(|\*|all|any)$/i.test(text)) return "*";
+  const ports = text.split(/[\s,]+/).filter(Boolean);
+  const isPort = port => /^[1-9]\d{0,4}(-[1-9]\d{0,4})?(\/(tcp|udp|sctp|tls|http))?$/i.test(port) && parseInt(port) <= 65535;
+  return ports.length && ports.every(isPort) ? ports.join(",") : null;
 }
 
 async function correctPort({endpoint, target}) {
-  const isWanted = newTurn(), asked = {endpoint, target: `${target}:${$("port").value}`};
-  const isValid = $("port").validity.valid && parseInt($("port").value) <= 65535;
-  const made = isValid ? await get("/v1/policy/draft", {...asked, advised: true}).catch(error => error)
-    : new Error("A port is a number up to 65535, such as 8883 or 123/UDP, or a range such as 8000-8010.");
+  const isWanted = newTurn(), ports = typedPorts(), asked = {endpoint, target: `${target}:${ports}`};
+  const made = ports ? await get("/v1/policy/draft", {...asked, advised: true}).catch(error => error)
+    : new Error("A port is a number up to 65535, such as 8883 or 123/UDP. Write several as 80,443 or 8000-8010, or none for every port.");
   if (!isWanted()) return;
-  if (!(made instanceof Error)) return offerRule(asked, made, "porting");
+  if (!(made instanceof Error)) return offerRule(asked, made, {view: "porting"});
   setText($("failure"), made.message);
   $("act").hidden = true;
 }

@@ -508,7 +508,11 @@ def _denied_alias(facts: Facts) -> Explanation | None:
 
 
 def _only_looked_up(facts: Facts) -> Explanation | None:
-    if facts.address or facts.private or not is_only_looked_up(facts.name):
+    if not is_only_looked_up(facts.name):
+        return None
+    # A wildcard in its zone gives an address even to a name such as `_sip._tcp`. That counts only if a rule
+    # treats the name as a host.
+    if (facts.address or facts.private) and facts.opens != frozenset():
         return None
     if facts.port and not is_reverse(facts.name):  # The user knows that it is a host.
         return None

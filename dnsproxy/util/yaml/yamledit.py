@@ -97,12 +97,12 @@ def append(text: str, document: int, path: yamldoc.Path, items: Sequence[tuple[s
     raise EditError(f"cannot add to `{path[-1]}` without changing something else")
 
 
-def remove_item(text: str, document: int, path: KeyPath, index: int) -> str:
+def remove_item(text: str, document: int, path: yamldoc.Path, index: int) -> str:
     """Return the text without an item of a list, and without its comment. The last item leaves `[]`."""
     with suppress(yaml.YAMLError, DocumentError, LookupError):
         expected, section, mapping = _section(text, document, path[:-1])
         del section[path[-1]][index]
-        key, node = _entries(mapping, path[-1:])[0]
+        key, node = _entries(mapping, (str(path[-1]),))[0]
         item = node.value.pop(index)
         if isinstance(node, yaml.SequenceNode) and node.flow_style:
             start, end = node.start_mark.index, node.end_mark.index

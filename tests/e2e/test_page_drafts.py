@@ -1,0 +1,173 @@
+"""What the dashboard offers, saves and then says is so: a real browser, and what the device then reaches."""
+
+from __future__ import annotations
+
+import shlex
+from unittest import mock
+
+import pytest
+from helpers.router.dashboard import (
+    DESKTOP,
+    OTHER,
+    PRIVATE,
+    ZONES,
+    dashboard,
+    policy,
+    router_with_browser,
+)
+
+pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
+
+SERVICES = {"office.test": f"_sip._tcp SRV 0 0 8883 phone\nphone A {OTHER}"}
+ALIAS, TARGET = "shop.shut.test", "cdn.shut.test"
+DENIAL = policy("ads", deny=[TARGET])
+NETWORK = "clients: [10.1.0.0/24]\nallow: ['*.open.test:443']\n"
+
+
+@pytest.fixture(scope="module")
+def shared():
+    with mock.patch.dict(ZONES, SERVICES), router_with_browser() as parts:
+        yield parts
+
+
+@pytest.fixture
+def board(shared):
+    with dashboard(*shared) as made:
+        yield made
+
+
+def command(board, *words):
+    done = board.site.dnsproxy(*words, "--config", str(board.site.config), check=False)
+    return done.stdout + done.stderr
+
+
+# -- Make a rule --------------------------------------------------------------------------------------------
+
+
+def make_rule(board, name, *question):
+    board.ask(name, *question)
+    board.requests_so_far()
+    board.button("refused", name, "Make a rule").click()
+    board.page.locator("#act").wait_for()
+
+
+def type_ports(board, ports, heading):
+    board.page.locator("#port").fill(ports)
+    board.page.locator("#answer").get_by_text(heading, exact=True).wait_for()
+
+
+def notice(board):
+    return board.page.locator("#notice").text_content()
+
+
+def test_a_rule_can_have_several_ports_or_every_port(board):
+    board.start()
+    page = board.open(DESKTOP)
+    make_rule(board, "two.shut.test")
+    type_ports(board, "80,443", "Let client, other reach two.shut.test on 80/TCP, 443/TCP")
+    type_ports(board, "443, 8883", "Let client, other reach two.shut.test on 443/TCP, 8883/TCP")
+    board.act_and_close("Save")
+    assert notice(board).startswith("Saved: client, other may reach two.shut.test on 443/TCP, 8883/TCP.")
+    assert (board.reaches("two.shut.test"), board.reaches("two.shut.test", 8883)) == (True, True)
+
+    make_rule(board, "all.shut.test")
+    for ports in "*", "all", "":
+        page.locator("#port").fill("1-65535")
+        page.locator("#failure").get_by_text("to allow every port, omit the ports").wait_for()
+        page.locator("#port").fill(ports)
+        page.locator("#act").wait_for()
+        assert page.locator("#answer").text_content() == "Let client, other reach all.shut.test on every port"
+    board.act_and_close("Save")
+    assert board.saved("saved") == [
+        {"name": "two.shut.test", "ports": ["443/TCP", "8883/TCP"]},
+        "all.shut.test",
+    ]
+    assert board.reaches("all.shut.test", 8883)
+
+    command(board, "allow", "grant.shut.test:443,8883", "-e", "other")
+    assert board.who_reaches("grant.shut.test", 8883) == ["other"]
+    command(board, "allow", "saved.open.test:80,8883", "-e", "other", "--save")
+    assert board.saved("allowed") == ["saved.open.test:80", "saved.open.test:8883"]
+
+
+def test_a_rule_for_a_service_name_takes_one_save_and_says_what_it_does(board):
+    board.start()
+    board.open(DESKTOP)
+    # The second zone has a wildcard, which gives an address to every name.
+    for name in "_sip._tcp.office.test", "_sip._tcp.shut.test":
+        make_rule(board, name, "SRV")
+        assert board.page.locator("#answer").text_content() == f"Let client, other look up {name}"
+        board.act("Save")
+        board.page.locator("#notice").get_by_text(name).wait_for()
+        assert notice(board).startswith(f"Saved: client, other may look up {name}.")
+        board.page.locator("#dialog").wait_for(state="hidden")
+    assert board.ask("_sip._tcp.office.test", "SRV") == ["0", "0", "8883"]
+
+    make_rule(board, "_none._tcp.office.test", "SRV")
+    board.act("Save")
+    board.page.locator("#notice").get_by_text(
+        "has the entry. _none._tcp.office.test does not exist"
+    ).wait_for()
+
+
+@pytest.mark.parametrize(
+    ("typed", "ports"),
+    [("443,8883", ["443/TCP", "8883/TCP"]), pytest.param("", None, marks=pytest.mark.deep)],
+)
+def test_a_private_address_is_confirmed_and_leaves_one_entry(board, typed, ports):
+    board.start()
+    page = board.open(DESKTOP)
+    make_rule(board, "nas.shut.test")
+    page.locator("#port").fill(typed)
+    board.act("Save")
+    page.locator("#answer").get_by_text(f"at the private address {PRIVATE}").wait_for()
+    assert not board.reaches("nas.shut.test")
+    board.act_and_close("Allow this address")
+    entry = {"name": "nas.shut.test", "cidrs": [PRIVATE]} | ({"ports": ports} if ports else {})
+    assert (board.saved("saved"), board.reaches("nas.shut.test", 8883)) == ([entry], True)
+    assert notice(board).startswith("Saved: client, other may reach nas.shut.test")
+
+
+def test_the_advice_of_allow_for_a_private_address_leaves_one_entry(board):
+    board.start()
+    advice = command(board, "allow", "nas.shut.test:443", "-e", "client", "--save").splitlines()[-1]
+    board.site.dnsproxy(*shlex.split(advice)[1:])
+    entry = {"name": "nas.shut.test", "ports": ["443/TCP", "443/UDP"], "cidrs": [PRIVATE]}
+    assert (board.saved("allowed"), board.who_reaches("nas.shut.test")) == ([entry], ["client"])
+
+
+# -- the words ----------------------------------------------------------------------------------------------
+
+
+def test_notices_and_drafts_name_the_device_and_the_port(board):
+    board.start(NETWORK, endpoints="")
+    page = board.open(DESKTOP)
+    assert not board.reaches("www.open.test", 8883)
+    board.ask("www.shut.test")
+    board.row("refused", "www.open.test:8883").get_by_text("kitchen").wait_for()
+    make_rule(board, "new.shut.test")
+    assert page.locator("#answer").text_content() == "Let kitchen reach new.shut.test:443"
+    assert "mode: audit   # this policy itself refuses nothing\n" in page.locator("#document").text_content()
+    board.act("Close")
+    for name, granted in (
+        ("www.open.test:8883", "www.open.test:8883"),
+        ("www.shut.test", "www.shut.test on every port"),
+    ):
+        board.button("refused", name, "Allow").click()
+        page.locator("#notice").get_by_text(name.partition(":")[0]).wait_for()
+        assert notice(board) == f"kitchen may reach {granted} for ten minutes."
+
+
+def test_a_grant_under_own_sets_says_only_who_else_gets_it(board):
+    sets = "set shared { type ipv4_addr; }; set shared_ports { type ipv4_addr . inet_proto . inet_service; };"
+    board.site.router.run("nft", f"table inet mine {{ {sets} }}")
+    board.start(f"{NETWORK}set: '4#inet#mine#shared'\n", "", sets={"with_ports": ["4#inet#mine#shared"]})
+    page = board.open(DESKTOP)
+    assert not board.reaches("www.open.test", 8883)
+    board.row("refused", "www.open.test:8883").get_by_text("kitchen").wait_for()
+    board.button("refused", "www.open.test:8883", "Allow").click()
+    page.locator("#notice").get_by_text("www.open.test").wait_for()
+    assert notice(board).splitlines() == [
+        "kitchen may reach www.open.test:8883 for ten minutes.",
+        "Your firewall rules then let policy connect there too.",
+    ]
