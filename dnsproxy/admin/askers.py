@@ -89,10 +89,15 @@ def _replaces(state: State, key: str, sighting: _Sighting, former: _Sighting) ->
 
 def _trace(state: State, key: str, sighting: _Sighting) -> Trace:
     place = state.plan.places.get(key)
-    if place is None or sighting.trace not in _CACHED or not place.view.spells_out(sighting.name):
+    if place is None or sighting.trace not in _CACHED:
         return sighting.trace
-    has_asked = state.exchange.used_entries.has_asked(place.view.endpoint, sighting.name)
-    return sighting.trace if has_asked else "listed"
+    return "listed" if may_be_daemons_lookup(state, place, sighting.name) else sighting.trace
+
+
+def may_be_daemons_lookup(state: State, place: Place, name: bytes) -> bool:
+    """Tell whether an endpoint may have a name only because the daemon looks up exact names in advance."""
+    view = place.view
+    return view.spells_out(name) and not state.exchange.used_entries.has_asked(view.endpoint, name)
 
 
 def _latest(found: dict[tuple[str, bytes, bytes], _Sighting]) -> dict[tuple[str, bytes, bytes], _Sighting]:

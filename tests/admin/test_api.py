@@ -103,6 +103,8 @@ async def test_every_answer_has_its_type(operation, tmp_path):
             await call("PUT", "/v1/endpoints/default/added", **ADDED)
         if "/clients" in operation.path:
             await call("PUT", "/v1/endpoints/default/wide", addresses="10.9.0.0/16")
+        if operation.path == "/v1/lookups/latest":
+            world.ask("www.example.com", peer=("10.1.0.5", 40_000))
         if "/variants" in operation.path:
             world.ask("denied.example.org")
             world.ask("denied.example.org.lan")

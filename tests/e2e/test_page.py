@@ -486,8 +486,8 @@ def test_one_lookup_is_one_line_and_the_totals_survive_a_take_over_and_a_restart
         events += [*lookup_events("www.open.test.lan", 6), *lookup_events("www.open.test", 6, answered=True)]
         events += lookup_events("www.shut.test.au", 60)
         page.evaluate(MAKE_UP, events)
-        live = ["www.shut.test.au", "www.open.test", "nas.lan", "www.shut.test.au", "www.shut.test"]
-        assert page.locator("#passing .name").all_text_contents() == live
+        live = ["www.shut.test.au", "www.open.test", "nas.lan", "www.shut.test", "www.shut.test.au"]
+        assert page.locator("#passing .name").all_text_contents() == [*live, "ads.shut.test"]
         refused = ["ads.shut.test", "nas.lan", "www.shut.test", "www.shut.test.au"]
         refusal(page, "nas.lan").wait_for()
         assert sorted(page.locator("#refused .name").all_text_contents()) == refused

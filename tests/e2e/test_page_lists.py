@@ -10,6 +10,7 @@ from helpers.router.dashboard import (
     DESKTOP,
     GUESTS,
     PHONE,
+    WWW,
     dashboard,
     middle,
     places,
@@ -117,6 +118,29 @@ def test_a_name_that_is_tried_again_is_the_latest_in_each_list(board):
     board.ask("n3.shut.test.lan")
     board.requests_so_far()
     page.locator("#refused li:first-child").filter(has_text="n3.shut.test").wait_for()
+
+
+def test_live_begins_with_the_latest_lookups(board):
+    board.start()
+    board.ask("again.open.test", "www.shut.test")
+    board.ask("www.open.test", device=board.site.other)
+    board.ask("again.open.test")
+    page = board.open(DESKTOP, refreshes=False)
+
+    def lines():
+        parts = (page.locator(f"#passing .{part}").all_text_contents() for part in ("who", "name", "note"))
+        return list(zip(*parts, strict=True))
+
+    again, refused = ("client", "again.open.test", WWW), ("client", "www.shut.test", "refused")
+    of_other = "other", "www.open.test", WWW
+    assert lines() == [again, of_other, refused]
+    await_stream(board)
+    board.ask("www.shut.test")
+    page.locator("#passing li:first-child").filter(has_text="www.shut.test").wait_for()
+    assert lines() == [refused, again, of_other]
+    page.reload()
+    page.locator("#refused h2").wait_for()
+    assert lines() == [refused, again, of_other]
 
 
 # -- the search ---------------------------------------------------------------------------------------------

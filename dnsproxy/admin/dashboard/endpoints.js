@@ -36,7 +36,7 @@ function forgetFormerClients(present) {
   const addresses = new Map(present.map(each => [each["endpoint-id"], new Set(each.addresses)]));
   const hasLostAll = each => each.addresses.length && !each.addresses.some(address => addresses.get(each["endpoint-id"])?.has(address));
   const deserted = new Set(endpoints.filter(hasLostAll).map(each => each["endpoint-id"]));
-  for (const line of passing) line.isOfFormerClient ||= deserted.has(line.endpoint);
+  for (const line of liveLines()) line.isOfFormerClient ||= deserted.has(line.endpoint);
 }
 
 // Return the name for the sender of an event: its own endpoint's, its own, or its address.

@@ -164,6 +164,22 @@ function reasonOf({name, names, shown, reason, address}) {
 // -- what passes --------------------------------------------------------------------------------------------
 
 let passing = [], number = 0, missed = 0;
+let earlier = [];  // the lines for what was looked up before the page began to follow the events
+
+function takeEarlier(lookups) {
+  earlier = lookups.map(({"endpoint-id": endpoint, client, name, verdict, ips, time}) => ({
+    ...asLookup(client ?? endpoint, name, time), key: ++number, endpoint, client, target: plain(name), addresses: ips,
+    refused: verdict !== "passed", verdict: verdict === "passed" ? undefined : verdict,
+  }));
+}
+
+// An earlier line stands for the last try of a name, so it goes once an event tells of the same or of a later one.
+function liveLines() {
+  const hasEvent = line => passing.some(each =>
+    each.target === line.target && (line.client ? each.client === line.client : each.endpoint === line.endpoint));
+  earlier = earlier.filter(line => !hasEvent(line));
+  return [...passing, ...earlier];
+}
 
 function take(events) {
   for (const event of events) {
@@ -211,7 +227,7 @@ function showPassing({force} = {}) {
   setText($("passing-note"), isFrozen ? "frozen" : missed ? "showing a sample" : "");
   missed = 0;
   if (isFrozen && !force) return;
-  const found = [...groupVariants(passing)].map(group => leadOf(...group)).filter(([line, variants]) =>
+  const found = [...groupVariants(liveLines())].map(group => leadOf(...group)).filter(([line, variants]) =>
     wanted(line.endpoint, wordsOfClient(line.client), whoIs(line), sentBy(line), line.target, line.addresses?.join(" "), alsoAsked(variants)));
   show("passing", found.slice(0, LINES).map(([line, variants]) => ({
     key: line.key, time: clock.format(line.triedAt), who: line.sender?.unit ?? whoIs(line), name: line.target, note: note(line),
@@ -223,7 +239,8 @@ function showPassing({force} = {}) {
 function note(event) {
   if (event.verdict) return event.verdict === "denied" ? "refused" : "audited";
   if (event.cause) return event.cause;
-  if (event.rcode !== "NOERROR") return event.rcode;
+  if (event.rcode && event.rcode !== "NOERROR") return event.rcode;
   const [first, ...others] = event.addresses;
-  return first ? `${first}${others.length ? ` +${others.length}` : ""}` : `no ${event.qtype}`;
+  if (first) return `${first}${others.length ? ` +${others.length}` : ""}`;
+  return event.qtype ? `no ${event.qtype}` : "passed";  // The answer to an earlier lookup is not known.
 }

@@ -129,8 +129,9 @@ async function lead(signal) {
 }
 
 async function showPresent() {
-  const [lists, status, past] = await Promise.all([getLists(), get("/v1/status"), get("/v1/history")]);
+  const [lists, status, past, lookups] = await Promise.all([getLists(), get("/v1/status"), get("/v1/history"), get("/v1/lookups/latest")]);
   if (document.hidden) return;
+  takeEarlier(lookups);
   receive({...lists, status, past});
   // The page appears in one piece, since each part that came later would move the others.
   if (!$("all").hidden) return;
