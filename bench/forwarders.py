@@ -87,9 +87,9 @@ class Run:
             raise
 
     def _start(self) -> None:
-        if self.forwarder.sets and self.forwarder.program:
-            made = f"add table inet {_TABLE}; add set inet {_TABLE} {_SET} {{ type ipv4_addr; }}"
-            self.world.namespace.run("nft", made)
+        if self.forwarder.sets:
+            sets = f"set {_SET} {{ type ipv4_addr; }}; set {_SET}6 {{ type ipv6_addr; }};"
+            self.world.namespace.run("nft", f"table inet {_TABLE} {{ {sets} }}")
         self.launch()
         wait_for(self._answers, 120, f"{self.forwarder.title} to answer; its log is {self._log}")
         self._prove()
@@ -143,7 +143,8 @@ def _python_floor(_: Run) -> list[str]:
 
 def _dnsproxy(version: Version, run: Run) -> list[str]:
     (run.directory / "policies").mkdir(exist_ok=True)
-    (run.directory / "policies" / "bench.yaml").write_text(documents(run.patterns))
+    sets = f"4#inet#{_TABLE}#{_SET}", f"6#inet#{_TABLE}#{_SET}6"
+    (run.directory / "policies" / "bench.yaml").write_text(documents(run.patterns, sets))
     settings = version.settings(
         "sets",
         listen=[f"127.0.0.1:{PORT}"],
@@ -152,7 +153,7 @@ def _dnsproxy(version: Version, run: Run) -> list[str]:
         cache={"answers": _ANSWERS if run.cached else 0},
         state={"directory": "state"},
         admin={"socket": "admin.sock"},
-        sets={"table": f"inet {_TABLE}"},
+        sets={},
     )
     return [*version.python, "-m", "dnsproxy", "run", "--config", _written(run, yaml.safe_dump(settings))]
 
