@@ -56,6 +56,13 @@ def several_ports(text: str) -> list[str]:
     return ports
 
 
+def with_each_port(text: str) -> list[str]:
+    """Return an entry for each port of one such as `example.com:80,443`. Any other text stays as it is."""
+    host, _, ports = text.rpartition(":")
+    listed = several_ports(ports) if host and not host.startswith("{") else []
+    return [f"{host}:{port}" for port in listed] or [text]
+
+
 def split_entry(text: str) -> Entry:
     """Read `example.com`, `*.example.com:443/TCP`, `[fd00::/8]:22` or `https://example.com`."""
     text = text.strip()

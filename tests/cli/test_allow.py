@@ -36,6 +36,13 @@ def test_a_name_is_allowed_with_its_port_and_its_end(words, asked, dnsproxy, dae
     assert daemon.asked == [f"POST /v1/grants?{asked}"]
 
 
+def test_each_port_of_a_list_gets_a_grant(dnsproxy, daemon, grant):
+    daemon.says("GET /v1/grants", [])
+    daemon.says("POST /v1/grants", grant)
+    assert dnsproxy("allow", "a.test:80,443")[0] == 0
+    assert daemon.asked[1:] == [f"POST /v1/grants?name=a.test&port={port}&seconds=600" for port in (80, 443)]
+
+
 @pytest.mark.parametrize(
     ("lasting", "told"),
     [

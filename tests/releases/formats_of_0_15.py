@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 
 from dnsproxy.explain.entries import saving
 from dnsproxy.explain.entries.recipients import Recipient
+from dnsproxy.proxy.denied_targets import DeniedTargets
 from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.rules.clients import as_text
 from dnsproxy.sources.files import load_documents
@@ -114,7 +115,28 @@ def read_machines(stored):
     yield from (f"{key} is an heir" for key in seen.owners.heirs)
 
 
+def _denied_targets():
+    denying = {"policies.d/lan.yaml": "clients: [10.0.0.0/8]\nallow: [www.test]\ndeny: [ads.test]\n"}
+    seen, loaded = Seen(), _loaded(denying)
+    return seen, DeniedTargets(seen), loaded.policy.view(loaded.endpoints.find(FIRST))
+
+
+def write_aliases():
+    seen, targets, view = _denied_targets()
+    rows, name = {}, from_text("www.test")
+    targets.judge(view, name, view.verdict(name), [from_text("ads.test")], 1.0)
+    list(seen.take(rows, 3.0, 0.0, whole=True))
+    return _to_texts({key: row for key, row in rows.items() if row})
+
+
+def read_aliases(stored):
+    seen, targets, view = _denied_targets()
+    seen.restore(_to_rows(stored), 0.0, 3.0)
+    yield f"www.test leads to {to_text(targets.verdict(view, from_text('www.test')).denied_target)}"
+
+
 FORMATS = {
+    "seen/…@aliases": (write_aliases, read_aliases),
     "machine": (write_machines, read_machines),
     "grant-reach": (write_reach, read_reach),
     "a saved policy for a machine": (write_saved_for_a_machine, read_saved_for_a_machine),

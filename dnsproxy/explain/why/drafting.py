@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
+from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.explain.entries.proposal import Blocked, NoProposal, propose
@@ -16,8 +17,8 @@ from dnsproxy.explain.why.collecting import collect_facts
 from dnsproxy.explain.why.inquiry import look_up, read_inquiry, verdict_for
 from dnsproxy.explain.why.special_cases import caveat_of, outside_of_policy
 from dnsproxy.explain.why.targets import Target, read_target
+from dnsproxy.rules.entries import with_each_port
 from dnsproxy.rules.fields import parse_ports
-from dnsproxy.util.port_lists import with_each_port
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -80,7 +81,7 @@ async def entry_for_wanted(
         proposals.append(proposal)
     if len(proposals) == 1:
         return proposals[0]
-    all_ports = dict.fromkeys(port for proposal in proposals for port in proposal.ports or ())
+    all_ports = dict.fromkeys(chain.from_iterable(proposal.ports or () for proposal in proposals))
     remarks = dict.fromkeys(proposal.remark for proposal in proposals if proposal.remark)
     return replace(proposals[0], ports=tuple(all_ports), remark="; ".join(remarks))
 
