@@ -72,11 +72,16 @@ def find(
             yield ChangingPorts(warning, proposal)
 
 
+def may_be_random(port: Port) -> bool:
+    """Tell whether a server may have chosen a port for a single transfer or call."""
+    return port[1] >= UNPRIVILEGED and port[1] not in FIXED_PORTS
+
+
 def _random_ports(
     uses: Mapping[Port, int], needed: tuple[str, ...], is_open: Callable[[str], bool]
 ) -> tuple[str, list[Port]]:
     """Return the likely protocol of a server, and those of its ports that look random."""
-    high = sorted(port for port in uses if port[1] >= UNPRIVILEGED and port[1] not in FIXED_PORTS)
+    high = sorted(port for port in uses if may_be_random(port))
     is_scan = len(uses) - len(high) > learn.PORTS
     if not high or is_scan:
         return "", []

@@ -7,6 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from dnsproxy.explain.entries.homes import Home
+from dnsproxy.explain.learn.changing_ports import may_be_random
 from dnsproxy.explain.why.causes import (
     Explanation,
     MissingRule,
@@ -18,11 +19,13 @@ from dnsproxy.explain.why.causes import (
 from dnsproxy.explain.why.evidence import ADVICE, GRANT, PRIVATE_ADDRESS, Evidence
 from dnsproxy.explain.why.inquiry import is_service
 from dnsproxy.explain.why.private_addresses import left_out_of_sets
-from dnsproxy.explain.why.refusals import SHOWN
-from dnsproxy.explain.why.targets import name_in_commands
+from dnsproxy.explain.why.refusals import RECENT, SHOWN, is_about
+from dnsproxy.explain.why.targets import Target, name_in_commands
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.explain.why.causes import Explained
     from dnsproxy.explain.why.facts import Facts
@@ -46,9 +49,43 @@ def with_commands(state: Daemon, inquiry: Inquiry, facts: Facts, explanation: Ex
             advice = "# first fix the error in its labels, shown below, and recreate the container"
             explanation = Explanation(explanation.answer, advice)
     lines += saving_command(explanation, endpoint, state.machine_in_commands)
+    if isinstance(explanation, MissingRule) and _has_changing_ports(state, inquiry):
+        lines += _offer_all_ports(state, inquiry, facts, explanation)
     lines += first_policy(explanation, policy, endpoint)
     lines += missing_annotations(policy, endpoint, governed=state.plan.governs(endpoint))
     return explanation, lines
+
+
+def _has_changing_ports(state: Daemon, inquiry: Inquiry) -> bool:
+    """Tell whether the port in question is one of several high ones that were refused at this server."""
+    if inquiry.port is None or not may_be_random(inquiry.port):
+        return False
+    server = Target(name=inquiry.name) if inquiry.name else Target(address=inquiry.address)
+    since = state.clock() - RECENT
+    refused = {
+        (each.protocol, each.port)
+        for each in state.seen.connections(inquiry.place.key)
+        if is_about(each, server) and each.last >= since and not each.audited
+    }
+    return sum(map(may_be_random, refused)) > 1
+
+
+def _offer_all_ports(
+    state: Daemon, inquiry: Inquiry, facts: Facts, narrow: MissingRule
+) -> Iterator[Evidence]:
+    """Yield the entry without ports. It comes second, since a client can make any server look like this."""
+    if narrow.proposal.ports is None:
+        return
+    # A set cannot hold all ports but some, so the entry would be an error beside a denial of ports.
+    if facts.sets_only and facts.default_sets.port_denial:
+        return
+    remark = "that opens all its ports" + (", without a check of the server name" if facts.checked else "")
+    offer = MissingRule.of(narrow.answer, replace(narrow.proposal, ports=None), facts, remark)
+    yield Evidence(
+        "also", "several high ports were refused; if it takes a new one each time, as passive FTP does:"
+    )
+    yield Evidence(ADVICE, offer.advice)
+    yield from saving_command(offer, inquiry.endpoint, state.machine_in_commands)
 
 
 def with_private_addresses(
