@@ -1,10 +1,11 @@
 """The twins of named sets, which hold ports: what keeps them right, and what the commands say of them."""
 
+import re
 import shutil
 
 import pytest
 import yaml
-from helpers.guides.sets_guide import blocks
+from helpers.guides.sets_guide import GUIDE, blocks
 from helpers.patience import wait_for
 from helpers.router.restricted_host import ADDRESSES, ALL, SETS, WEB, restricted_host
 from helpers.router.shipped_rules import FILE, carries_data
@@ -244,3 +245,21 @@ def test_a_wrong_name_of_a_set_gets_the_advice_to_correct_it(host, wrong):
     assert ("allowed4" in error.replace(wrong, ""), "delete it" in error) == (True, False), error
     said = host.dnsproxy("check")[1]
     assert (f"name {SETS[0]} instead" in said, "with_ports" in said) == (True, False), said
+
+
+@pytest.mark.parametrize("host", ["config/host"], indirect=True)
+def test_a_network_in_a_twin_is_told_to_take_a_rule_of_its_own(host):
+    declaration = "set allowed4_ports { type ipv4_addr . inet_proto . inet_service;"
+    network = "flags interval; elements = { 198.51.101.0/24 . tcp . 22 };"
+    only_sets = host.rules.partition("flush table")[0]
+    host.load(only_sets.replace(declaration, f"{declaration} {network}"))
+    wait_for(lambda: "a rule of its own" in host.dnsproxy("status")[1], "the finding")
+    rule = re.search("such as `(ip daddr .*?)`", host.dnsproxy("status")[1])[1]
+    assert f"`{rule}`" in GUIDE.read_text()
+
+    mended = host.rules.replace("# ip daddr 192.168.1.0/24 accept", rule.replace("192.0.2", "198.51.101"))
+    host.machine.run("nft", "delete table inet allowlist")
+    host.machine.run("nft", "-f", "-", stdin=mended)
+    host.await_refill()
+    assert host.open_services(host.look_up("one")[0]) == WEB
+    assert host.open_services(ADDRESSES["two"][0]) == {"22/tcp"}
