@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from dnsproxy.cli import options
+from dnsproxy.cli.folding import folded
 from dnsproxy.cli.output import paint, show_value, table_row
 from dnsproxy.util.text import printable
 
@@ -64,5 +65,7 @@ def doctor(netns: str | None, pid: int | None, socket: Path | None, config: Path
 def _line(check: str, result: str, message: str, hint: str) -> None:
     line = table_row(f"{LABELS[result]:4}   {check:9}   {message}", indent=19)
     print(paint(line, COLOURS.get(result, "")), flush=True)
-    for step in hint.split("\n") if hint else ():
-        print(f"{'':19}{printable(step)}", flush=True)  # A wrapped command could not be pasted.
+    if not hint:
+        return
+    for step in folded(hint):
+        print(f"{'':19}{printable(step)}".rstrip(), flush=True)  # A wrapped command could not be pasted.

@@ -178,3 +178,24 @@ def test_the_brief_form_for_init_keeps_the_problems(dnsproxy, daemon):
     assert "ENFORCING" in out
     assert "halted" in out
     assert "in flight" not in out
+
+
+def test_a_long_fix_has_its_command_its_comment_and_each_rule_on_lines_of_their_own(dnsproxy, daemon):
+    comment = "add this to the table inet filter in your file of rules, with rules for what is needed"
+    chains = "chain a { ct state new accept; tcp dport { 80, 443 } accept; }; chain b { jump a; }"
+    fix = f"nft list chains   # {comment} without a name: {chains}"
+    daemon.says("GET /v1/status", changed(findings=[finding("critical", "it is open") | {"fix": fix}]))
+    assert (
+        "fix           nft list chains\n"
+        f"              # {comment}\n"
+        "              # without a name:\n"
+        "\n"
+        "              chain a {\n"
+        "                  ct state new accept\n"
+        "                  tcp dport { 80, 443 } accept\n"
+        "              }\n"
+        "\n"
+        "              chain b {\n"
+        "                  jump a\n"
+        "              }\n"
+    ) in dnsproxy("status")[1]

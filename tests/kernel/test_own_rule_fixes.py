@@ -8,6 +8,7 @@ import re
 import subprocess
 from ipaddress import ip_address
 from socket import IPPROTO_ICMP, IPPROTO_TCP, IPPROTO_UDP
+from unittest.mock import patch
 
 import pytest
 from helpers import needs
@@ -31,6 +32,7 @@ from helpers.router.own_rulesets import (
 )
 
 from dnsproxy import config
+from dnsproxy.cli.folding import folded
 from dnsproxy.explain.own_rules import inspection, questions, resolver
 from dnsproxy.explain.own_rules.report import Answer, Report
 from dnsproxy.linux import rtnetlink
@@ -135,12 +137,26 @@ def listing():
     return subprocess.check_output(["nft", "list", "ruleset"], text=True)
 
 
+def as_printed(fix):
+    """Return what `status` prints for the shell, and below that for the user's file."""
+    with patch("dnsproxy.cli.folding.LONGEST_WHOLE", 0):  # A short fix then tests the breaks too.
+        lines = folded(fix)
+    assert max(map(len, lines)) <= 200, lines
+    for_shell, _, for_file = "\n".join(" " * 14 + line if line else "" for line in lines).partition("\n\n")
+    return for_shell, for_file
+
+
+def paste(fix):
+    run(as_printed(fix)[0])
+
+
 def add_lines(fix):
     """Paste a fix, which must change nothing, and add the lines that it has for the user's file."""
     before = listing()
-    run(fix)
+    paste(fix)
     assert listing() == before
-    run(nft(lines_for_file(fix)))
+    table = lines_for_file(fix).partition("\n")[0]
+    run(nft(f"{table}\n{as_printed(fix)[1]}\n}}\n" if table else ""))
 
 
 def follow(get_fix):
@@ -148,7 +164,7 @@ def follow(get_fix):
     is_withheld = "an opening is safe only after" in get_fix()
     if is_withheld:
         add_lines(get_fix())
-    run(get_fix())
+    paste(get_fix())
     return is_withheld
 
 
@@ -230,7 +246,7 @@ def test_refused_sets_are_opened_on_every_port(rules, words):
     fault = router.fault()
     assert fault.code == CLOSED
     assert words in fault.message
-    run(fault.fix)
+    paste(fault.fix)
     assert router.reached((IPPROTO_UDP, 123)) == [ALLOWED, ALLOWED6]
 
 
@@ -326,7 +342,7 @@ def test_a_table_for_one_ip_version_is_not_opened_for_a_policy_that_misspells_it
     script = table_of_version(4, table, hook) + table_of_version(6, "filter", hook)
     router = Router(script, who, set=["ip#fliter#allowed", "ip6#filter#allowed"])
     assert "ip fliter allowed" in router.fault().fix
-    run(router.fault().fix)
+    paste(router.fault().fix)
     assert router.reached() == [ALLOWED, ALLOWED6]
 
 
@@ -435,7 +451,7 @@ def test_an_exception_for_a_user_does_not_keep_a_second_firewall_closed():
 def test_the_kill_switch_of_a_vpn_is_not_opened(interface, is_opened):
     router = Router(RIGHT + FILL + second_table(f'meta nfproto ipv4 oifname "{interface}" accept'))
     for fault in router.report().faults:
-        run(fault.fix)
+        paste(fault.fix)
     assert bool(router.report().upstream) != is_opened
     assert bool(router.reached()) == is_opened
 
@@ -487,7 +503,7 @@ def test_dns_is_never_opened_on_the_uplink():
     script = tunnel + by_hand(SETS, hook="forward") + second_table(hook="input")
     fault = Router(script, "upstairs", "listen: [0.0.0.0:53]").fault()
     before = listing()
-    run(fault.fix)
+    paste(fault.fix)
     assert (fault.code, listing()) == (NO_DNS, before)
     assert "world is the uplink" in fault.fix
 
@@ -497,7 +513,7 @@ def test_capital_letters_do_not_make_a_chain_one_of_iptables(family):
     chain = "chain OUTPUT { type filter hook output priority 5; ct state new oif world counter drop; }"
     router = Router(nft(f"table {family} filter {{ {chain}; }}"), mode="sets")
     assert router.fault().fix.startswith("nft ")
-    run(router.fault().fix)
+    paste(router.fault().fix)
     assert router.report().faults == []
 
 
@@ -590,7 +606,7 @@ def test_a_table_of_iptables_is_never_changed_with_nft():
     router = Router(RIGHT + DOCKER + "iptables -A OUTPUT -o world -p udp -j DROP")
     fault = router.fault()
     assert fault.fix.startswith("iptables -I OUTPUT -d 192.0.2.53 ")
-    run(fault.fix)
+    paste(fault.fix)
     assert router.report().faults == []
 
 
@@ -605,7 +621,7 @@ def test_refused_queries_are_admitted_and_nothing_else(mark):
     )
     (fault,) = asyncio.run(questions.about_upstream(router.state, router.endpoint("host")))
     assert (fault.code, fault.subject) == (UPSTREAM, "192.0.2.53:53")
-    run(fault.fix)
+    paste(fault.fix)
     assert router.report().faults == []
     assert router.answer("192.0.2.53", (IPPROTO_UDP, 53)).passes == (mark == 0)
 
@@ -635,7 +651,7 @@ def test_a_redirect_is_a_fault_only_if_it_leads_back_to_the_proxy(server, listen
     faults = router.report().faults
     assert ["back to dnsproxy" in fault.message for fault in faults] == [True] * is_loop
     for fault in faults:
-        run(fault.fix)
+        paste(fault.fix)
     assert router.report().faults == []
 
 
