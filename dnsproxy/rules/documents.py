@@ -612,9 +612,10 @@ def _expanded(short: Document) -> ShortPolicy:
     """Return the EgressPolicy for a document in short form. It has the name of its file."""
     words = re.findall("[a-z0-9]+", PurePath(short.file).stem.lower())
     name = "-".join(words)[:_LONGEST_SHORT_NAME].rstrip("-") or "policy"
-    if key := next((key for key in short.value if key in ("except", "exclude")), None):
-        advice = reshaping.without_except(short.value, key, name)
-        raise DocumentError([short.problem((key,), advice, key=True)])
+    for key in "except", "exclude":
+        if key in short.value:
+            advice = reshaping.without_except(short.value, key, name)
+            raise DocumentError([short.problem((key,), advice, key=True)])
     value = {
         "apiVersion": "dnsproxy/v1",
         "kind": "EgressPolicy",

@@ -52,7 +52,9 @@ def several_ports(text: str) -> list[str]:
     # In `80,443/tcp`, as ufw writes it, the protocol is meant for both. The first must not open UDP too.
     protocol = ports[-1].partition("/")[2]
     if protocol.upper() in ("TCP", "UDP", "SCTP"):
-        return [port if "/" in port or port == "ping" else f"{port}/{protocol}" for port in ports]
+        for place, port in enumerate(ports):
+            if "/" not in port and port != "ping":
+                ports[place] = f"{port}/{protocol}"
     return ports
 
 

@@ -42,7 +42,9 @@ def without_list(items: Sequence[Any]) -> str | None:
     if len(policies) > 1:
         advice, first = "give each one a file of its own. For the first, write:", policies[0]
     else:  # Each key may have got a dash of its own.
-        advice, first = "write:", {key: value for item in items for key, value in item.items()}
+        advice, first = "write:", {}
+        for item in items:
+            first |= item
     return "\n".join([f"a policy cannot be an item of a list: {advice}", *_as_lines(first)])
 
 
@@ -61,14 +63,13 @@ def without_except(policy: Mapping[str, Any], key: str, name: str) -> str:
     rules = {each: value for each, value in policy.items() if each not in ("clients", key)}
     # The selector below never matches this host.
     first_step = "give `host` a file of its own, and " if has_host else ""
-    return "\n".join(
-        [
-            f"the short form cannot leave a machine out, but a selector can: {first_step}write in this file:",
-            *_as_lines({"clients": [each for each in clients if each != "host"]}),
-            _LONG_FORM.format(name=name, machines=json.dumps(machines)),
-            *(f"  {line}" for line in _as_lines(rules)),
-        ]
-    )
+    lines = [
+        f"the short form cannot leave a machine out, but a selector can: {first_step}write in this file:"
+    ]
+    lines += _as_lines({"clients": [each for each in clients if each != "host"]})
+    lines.append(_LONG_FORM.format(name=name, machines=json.dumps(machines)))
+    lines += (f"  {line}" for line in _as_lines(rules))
+    return "\n".join(lines)
 
 
 def _as_endpoint_spec(clients: Sequence[object]) -> dict[str, list[object]] | None:

@@ -323,8 +323,11 @@ def _as_list(value: object) -> str | None:
     entries = re.split(", ?", str(value)) if type(value) in (str, int) else []
     if not entries or not all(map(_SINGLE_ENTRY, entries)):
         return None
-    written = (entry if _BARE_KEY(entry) or entry.isdecimal() else f'"{entry}"' for entry in entries)
-    return f"[{', '.join(written)}]"
+    return f"[{', '.join(map(_as_item, entries))}]"
+
+
+def _as_item(entry: str) -> str:
+    return entry if _BARE_KEY(entry) or entry.isdecimal() else f'"{entry}"'
 
 
 def _path(value: Any, loc: tuple[Any, ...], *, absent: bool) -> Path:  # noqa: ANN401 - any plain value
