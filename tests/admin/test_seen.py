@@ -6,6 +6,7 @@ import pytest
 from helpers.commands.admin_world import CI, POLICY, WEB, World, rows
 from helpers.router.home import document, native
 
+from dnsproxy.admin.clients import addresses_with_mac
 from dnsproxy.admin.seen import LATEST, latest_refusals, seen
 from dnsproxy.linux.interfaces import Neighbour
 from dnsproxy.wire import names
@@ -118,5 +119,6 @@ async def test_an_old_refusal_is_found_by_the_mac_address_of_its_machine(listed)
     for number in range(LATEST):
         world.now += 1
         world.ask(f"n{number}.test", "10.2.0.5")
-    found = await latest_refusals(world.state, "02:00:00:00:00:AB")
+    text = "02:00:00:00:00:AB"
+    found = await latest_refusals(world.state, text, await addresses_with_mac(world.state, text))
     assert [row.name for row in found.latest[LATEST:]] == ["mine.test."]
