@@ -6,7 +6,9 @@ import shlex
 from unittest import mock
 
 import pytest
+from helpers.patience import wait_for
 from helpers.router.dashboard import (
+    AUDIT,
     DESKTOP,
     OTHER,
     PRIVATE,
@@ -15,6 +17,7 @@ from helpers.router.dashboard import (
     policy,
     router_with_browser,
 )
+from helpers.router.sites import ENDPOINTS, POLICY
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -39,6 +42,54 @@ def board(shared):
 def command(board, *words):
     done = board.site.dnsproxy(*words, "--config", str(board.site.config), check=False)
     return done.stdout + done.stderr
+
+
+# -- an alias of a denied name ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("rules", "audited", "learner"),
+    [
+        pytest.param(POLICY + DENIAL, "client", "client", id="timed"),
+        pytest.param(AUDIT + DENIAL, None, "client", id="lasting", marks=pytest.mark.deep),
+        pytest.param(
+            f"{NETWORK}deny: [{TARGET}]\n", "10.1.0.5", "10.1.0.5", id="machine", marks=pytest.mark.deep
+        ),
+    ],
+)
+def test_an_audited_alias_of_a_denied_name_is_denied_everywhere_also_after_a_restart(
+    board, tmp_path, rules, audited, learner
+):
+    board.start(rules, "" if "clients" in rules else ENDPOINTS, state={"directory": str(tmp_path)})
+    if audited:
+        command(board, "audit", audited)
+    page = board.open(DESKTOP)
+    wait_for(lambda: board.site.admin("GET", "/v1/status")["events"]["subscribers"], "the page's stream")
+    assert board.ask(ALIAS, ALIAS, ALIAS, "www.shut.test") == [OTHER]
+    board.row("passing", "www.shut.test").wait_for()
+    board.requests_so_far()
+    assert (
+        board.row("audited", "www.shut.test").locator("small").text_content() == "passed last: www.shut.test"
+    )
+    assert board.row("passing", ALIAS).locator(".note").all_text_contents() == ["refused"]
+    board.row("refused", ALIAS).get_by_text("3 queries").wait_for()
+
+    page.context.close()
+    board.site.stop()
+    board.site.log = board.site.directory / "restarted.log"
+    board.site.start()
+    page = board.open(DESKTOP)
+    assert board.row("refused", ALIAS).get_by_role("button").all_text_contents() == ["Why?"]
+    page.locator("#audited li").filter(has_not_text="other").get_by_role("button", name="Review").click()
+    board.row("review", "www.shut.test").wait_for()
+    assert board.row("review", ALIAS).count() == 0
+    assert f'"{ALIAS}' not in command(board, "learn", learner)
+
+    if audited:  # After the audit, the device is refused the name for want of a rule.
+        command(board, "grants", "revoke", "1")
+        assert board.ask(ALIAS) == []
+        learned = command(board, "learn", learner)
+        assert ('"www.shut.test' in learned, f'"{ALIAS}' in learned) == (True, False), learned
 
 
 # -- Make a rule --------------------------------------------------------------------------------------------
@@ -171,3 +222,16 @@ def test_a_grant_under_own_sets_says_only_who_else_gets_it(board):
         "kitchen may reach www.open.test:8883 for ten minutes.",
         "Your firewall rules then let policy connect there too.",
     ]
+
+
+def test_a_device_that_gets_its_own_endpoint_is_listed_only_under_that(board):
+    board.start(NETWORK, endpoints="")
+    command(board, "allow", "www.shut.test:443", "-e", "10.1.0.5", "--save")
+    assert board.reaches("www.shut.test")
+    board.open(DESKTOP)
+    board.row("endpoints", "machine-10-1-0-5").wait_for()
+    board.button("clients", "kitchen", "Make an endpoint").click()
+    board.act_and_close("Save")
+    board.row("endpoints", "kitchen").wait_for()
+    board.row("endpoints", "machine-10-1-0-5").wait_for(state="detached")
+    assert board.who_reaches("www.shut.test") == ["client"]

@@ -103,7 +103,9 @@ function tagOf(endpoint) {
 }
 
 function showEndpoints() {
-  const found = endpoints.filter(each => wanted(each["endpoint-id"], ...searchWords.get(each["endpoint-id"]), ...each.units, ...each.users, ...Object.values(each.labels)));
+  // A MAC address counts first. So once a device has an endpoint by that, the one for its IP address has no client.
+  const takenByMac = new Set(endpoints.flatMap(each => each.machine ? [] : each.neighbours));
+  const found = endpoints.filter(each => !takenByMac.has(each.machine)).filter(each => wanted(each["endpoint-id"], ...searchWords.get(each["endpoint-id"]), ...each.units, ...each.users, ...Object.values(each.labels)));
   const ownNames = each => each.names - each.inherited;
   found.sort((a, b) => ownNames(b) - ownNames(a));
   setText($("endpoints-count"), found.length > LINES ? `${LINES} of ${found.length}` : found.length);

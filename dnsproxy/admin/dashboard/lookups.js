@@ -189,8 +189,10 @@ function take(events) {
     const refused = verdict === "denied" || verdict === "audited";
     if (refused) {
       const names = event.names?.map(each => each.name), target = event.name || type === "connection" ? subjectOf(event) : "?";
-      if (verdict === "audited") refusals.delete(`${endpoint} ${target}`);
-      else remember({...event, names}, endpoint, target, null, event.ts);
+      const key = `${endpoint} ${target}`;
+      if (verdict === "denied") remember({...event, names}, endpoint, target, null, event.ts);
+      // The query for an alias of a denied name is audited first, and only its answer is refused.
+      else if (!isDenied(refusals.get(key) ?? {})) refusals.delete(key);
     }
     // The policy has allowed this query, so only its response tells of the refusal.
     if (event.cause === "budget") remember({...event, reason: "the endpoint has used up its DNS budget"}, endpoint, plain(event.name), null, event.ts);
@@ -203,7 +205,12 @@ function take(events) {
 function addLine(event, refused) {
   const target = event.type === "connection" ? targetOf(event) : plain(event.name ?? "?");
   const line = {...event, ...asLookup(event.client, event.name, event.ts), refused, target, key: ++number};
-  const former = passing.find(each => each.client === line.client && each.target === target);
+  const isSame = each => each.client === line.client && each.target === target;
+  // The answer has shown that the name is an alias of a denied one, so its audited query has not passed.
+  if (event.verdict === "denied" && event.by_deny) {
+    passing = passing.filter(each => !(isSame(each) && each.verdict === "audited" && line.at - each.triedAt < RETRIES));
+  }
+  const former = passing.find(isSame);
   if (!former || line.at - former.at > (former.refused ? RETRIES : TYPES)) return passing.unshift(line);
   if (refused && sentBy(former) !== sentBy(line)) return passing.unshift(line);
   // The response to a name whose CNAME is denied comes behind that verdict, which has its line already.
