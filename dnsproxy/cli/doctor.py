@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from dnsproxy.cli import options
-from dnsproxy.cli.folding import folded
+from dnsproxy.cli.folding import folded, message_and_fix
 from dnsproxy.cli.output import paint, show_value, table_row
 from dnsproxy.util.text import printable
 
@@ -56,7 +56,7 @@ def doctor(netns: str | None, pid: int | None, socket: Path | None, config: Path
         # A row has the keys of a finding in `status`, and also doctor's own.
         rows.append({"check": check, **vars(finding), "result": result, "hint": hint})
         if output == "table":
-            _line(check, result, finding.message, hint)
+            _line(check, result, *message_and_fix(finding))
     if output != "table":
         show_value(rows, output)
     return int(any(row["result"] == "fail" for row in rows))

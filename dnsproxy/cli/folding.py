@@ -29,6 +29,8 @@ from dnsproxy.cli.output import wrapped
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from dnsproxy.errors import Finding
+
 LONGEST_WHOLE: Final = 160  # characters of a fix that stays in one line
 WIDTH: Final = 90  # characters of the lines that words are wrapped to
 
@@ -44,6 +46,14 @@ _NFT_STATEMENTS: Final = re.compile(r"nft '([^']*)'(;?)")
 def folded(fix: str) -> list[str]:
     """Return the lines of a fix. Those that it has already are kept."""
     return list(chain.from_iterable(map(_lines_of, fix.split("\n"))))
+
+
+def message_and_fix(finding: Finding) -> tuple[str, str]:
+    """Return what to print of a finding. A message may have its fix already, which is then not repeated."""
+    message, fix = finding.message, finding.fix
+    if len(fix) > LONGEST_WHOLE and message.endswith(f"run: {fix}"):  # There it would stay one long line.
+        return message.removesuffix(f" {fix}"), fix
+    return message, "" if fix in message else fix
 
 
 def _lines_of(step: str) -> Iterator[str]:

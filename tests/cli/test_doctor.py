@@ -75,3 +75,12 @@ def test_settings_that_hide_the_socket_are_no_failure_of_the_daemon(dnsproxy, mo
 def test_the_further_lines_of_a_message_stand_below_its_first(dnsproxy, finds):
     finds(failure("write:\n  clients: [host]\x1b", ""))
     assert dnsproxy("doctor")[1] == f"FAIL   look        write:\n{'':21}clients: [host]\\x1b\n"
+
+
+def test_a_long_command_at_the_end_of_a_message_gets_lines_of_its_own(dnsproxy, finds):
+    commands = [f"ufw allow in on br{number} to any port 53" for number in range(6)]
+    fix = " && ".join(commands)
+    finds(failure(f"queries are lost. To fix it, run: {fix}", fix))
+    first, *lines = dnsproxy("doctor")[1].splitlines()
+    assert first.endswith("To fix it, run:")
+    assert [line.strip().removesuffix(" &&") for line in lines] == commands

@@ -106,7 +106,7 @@ def test_the_commands_for_ufw_open_one_connection_or_the_way_out():
 
         run("ufw --force delete 2")
         said = home.dnsproxy("doctor", "--config", home.config, check=False).stdout
-        run(re.search("ufw route allow.*", said)[0])
+        run(re.search(r"ufw route allow(?:.*(?:;|&&)\n)*.*", said)[0])
         assert connects(home.guest, BY_RED)
         assert not passes(home.guest, OFFICE)
 

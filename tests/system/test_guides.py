@@ -251,7 +251,7 @@ def test_doctor_and_why_open_another_firewall_for_redirected_dns(home):
     try:
         home.sh(f"nft 'table inet mine {{ chain input {{ {chain} }}; }}'; systemctl restart dnsproxy")
         fix = re.search("nft 'insert[^']*'", home.sh("dnsproxy doctor", code=1))[0]
-        assert fix in home.sh(f"dnsproxy why {VIDEO} -e tv", code=1)
+        assert " ".join(fix.split()) in " ".join(home.sh(f"dnsproxy why {VIDEO} -e tv", code=1).split())
         home.sh(fix)
         home.assert_restricted("tv")
     finally:

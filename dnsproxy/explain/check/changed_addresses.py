@@ -24,8 +24,10 @@ _USUAL_LINK: Final = {4: 24, 6: 64}  # the length of its prefix, by IP version
 def notes(documents: Iterable[Document], table: EndpointTable, policy: Policy) -> Iterator[Problem]:
     """Yield a note for each restricted endpoint that has only IP addresses, and a free one around them."""
     clients = [each for each in table.endpoints if not each.is_local]
-    unrestricted = (each for each in clients if not policy.restricts(each))
-    free = {prefix: each.key for each in unrestricted for prefix in each.prefixes}
+    free: dict[Network, str] = {}  # the key of the unrestricted endpoint that has each network
+    for client in clients:
+        if not policy.restricts(client):
+            free |= dict.fromkeys(client.prefixes, client.key)
     lengths = prefix_lengths(free)
     # A file that lists a MAC address has that advice already, even if the machine is in another endpoint.
     with_macs = {each.short_file for each in clients if each.macs and each.short_file}
