@@ -77,10 +77,14 @@ def _lost_by_parting(before: Loaded, after: Loaded) -> list[Problem]:
     """Return an error for each client that an edit frees from a policy that names others of its file."""
     # A policy is known by the clients that it names, since whoever changes these means to change who has it.
     naming = {each.named_clients: each for each in after.policy.statements if each.named_clients}
+    if not naming:
+        return []
     errors: list[Problem] = []
-    for former in before.endpoints.endpoints if naming else ():
+    for former in before.endpoints.endpoints:
+        if not former.short_file:
+            continue
         named = (each.named_clients for each in before.policy.selecting(former) if each.refuses)
-        for statement in filter(None, map(naming.get, named)) if former.short_file else ():
+        for statement in filter(None, map(naming.get, named)):
             errors += _losses(statement, former, after)
     return errors
 
@@ -125,9 +129,11 @@ def _mistyped(before: Loaded, after: Loaded) -> list[Problem]:
     Nobody writes such a policy on purpose, so the selector or a label has a typo.
     """
     unused = _newly_unused(before, after)
+    if not unused:
+        return []
     former_titles = {statement.title for statement in before.policy.statements}
     errors: dict[Statement, Problem] = {}
-    for endpoint in _freed_by_edit(before, after) if unused else ():
+    for endpoint in _freed_by_edit(before, after):
         enforced = [former for former in before.policy.selecting(endpoint) if former.enforces]
         for former, statement in product(enforced, unused):
             # The typo may be in the namespace, which is a part of the title.
