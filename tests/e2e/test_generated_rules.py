@@ -42,6 +42,7 @@ from helpers.router.rule_trials import (
 pytestmark = pytest.mark.kernel
 
 REPLIES = "ct state established,related accept"
+ABSENT_MAC = "02:00:00:00:00:12"
 GATEWAY = "via 2001:db8:53::53"
 HOOKS = "input", "forward", "output"
 # The addresses of an Endpoint, and those from which it sends.
@@ -308,7 +309,7 @@ def changed(site, commands, undoing):
 )
 def test_a_single_machine_that_is_open_over_ipv6_fails_status(site, listed, advice):
     trial = Trial(site, Setup(only_ipv4(), listed, (FIRST,)))
-    for address in FIRST, SECOND:  # This makes the neighbour entries.
+    for address in FIRST, SECOND, BYSTANDER:  # This makes the neighbour entries.
         site.client.run("dig", "-b", address, "@10.1.0.1", "known.example.com")
     assert passes_over_ipv6(site, STRANGER[6])
     fix = trial.findings()[OPEN]["fix"]
@@ -341,6 +342,40 @@ def test_each_further_prefix_of_the_link_has_to_be_closed_too(site, listed):
     command = "ip address %s fd00:7::1/64 dev client"
     with changed(site, command % "add", command % "del"):
         assert "client also has fd00:7::/64" in trial.findings()[OPEN]["message"]
+
+
+def test_ipv6_addresses_on_another_link_say_nothing_of_this_one(site):
+    trial = Trial(site, Setup(only_ipv4(), (FIRST, "fd00:9::5"), (FIRST,)))
+    assert passes_over_ipv6(site, STRANGER[6])
+    assert "client also has fd00:1::/64" in trial.findings()[OPEN]["message"]
+
+
+@pytest.mark.parametrize(
+    ("refusal", "ending"),
+    [("counter", "any address: no rule"), ("ip saddr 10.1.0.0/24 reject", "any address over IPv6")],
+    ids=["IPv4", "IPv6"],
+)
+def test_a_rule_for_one_mac_address_does_not_count_for_the_other_machines_of_its_file(site, refusal, ending):
+    rules = forward(f"{REPLIES}; {SETS}; ether saddr {ABSENT_MAC} reject; {refusal}", "accept")
+    trial = Trial(site, Setup(rules, (FIRST, SECOND, BYSTANDER), (FIRST,), macs=(ABSENT_MAC,)))
+    for address in SECOND, BYSTANDER:  # This makes the neighbour entries.
+        site.client.run("dig", "-b", address, "@10.1.0.1", "known.example.com")
+    assert passes_over_ipv6(site, STRANGER[6])
+    assert ending in trial.findings()[OPEN]["message"]
+
+
+def test_a_shared_set_opens_a_denied_ipv6_network_to_a_machine_that_is_listed_by_ipv4(site):
+    Trial(site, Setup(forward(f"{REPLIES}; {SETS}; iif client reject", "accept"), *CLIENTS[0]))
+    client, host = ({"matchLabels": labels} for labels in ({"app": "client"}, {"reserved:host": ""}))
+    (site.policies / "policy.yaml").write_text(
+        document("EgressPolicy", "tv", endpointSelector=client, deny=[ALLOWED[6]])
+        + document("EgressPolicy", "pc", endpointSelector=host, set=list(BOTH), allow=["*.example.com"])
+    )
+    site.admin("POST", "/v1/reload")
+    site.router.run("dig", "@127.0.0.1", "known.example.com", "AAAA")
+    assert passes_over_ipv6(site, ALLOWED[6])
+    messages = [each["message"] for each in site.admin("GET", "/v1/status")["findings"]]
+    assert any(f"can open this through the shared set {BOTH[1]}" in each for each in messages), messages
 
 
 def test_a_link_without_ipv6_is_not_open_over_it(site):

@@ -15,16 +15,17 @@ from __future__ import annotations
 from collections import defaultdict
 from functools import cached_property
 from ipaddress import ip_address
+from itertools import product
 from typing import TYPE_CHECKING, NamedTuple
 
-from dnsproxy.explain.own_rules.senders import ANY_PORTS, ANY_TARGETS, inner_addresses
+from dnsproxy.explain.own_rules.senders import ANY_PORTS, inner_addresses
 from dnsproxy.explain.own_rules.whole_links import is_within
 from dnsproxy.explain.why.surroundings import forwarding_off
 from dnsproxy.linux import interfaces, routes, rtnetlink
 from dnsproxy.rules.compiled import version_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from dnsproxy.linux.routes import InsideRoute
     from dnsproxy.nftables.evaluation import Packet
@@ -36,7 +37,7 @@ class UnlistedNetwork(NamedTuple):
     """A network that an endpoint does not list, although its machines can have addresses there."""
 
     network: Network
-    strangers: list[Packet]  # their first packets from there to arbitrary addresses
+    strangers: list[Packet]  # their first packets from there to the targets
     is_whole_link: bool  # All machines behind the interface belong to the endpoint.
     macs: dict[bytes, bytes]  # the known MAC addresses of the endpoint's machines, by their listed addresses
 
@@ -47,12 +48,17 @@ class LinkNetworks:
     def __init__(self) -> None:
         self._routes: dict[str, list[InsideRoute]] = {}
 
-    def beside(self, endpoint: Endpoint, packet: Packet) -> Iterator[UnlistedNetwork]:
-        """Yield the unlisted networks from which this host would forward for the sender of a packet."""
+    def beside(
+        self, endpoint: Endpoint, packet: Packet, targets: Sequence[bytes]
+    ) -> Iterator[UnlistedNetwork]:
+        """Yield the unlisted networks from which the sender of a packet has a route to some targets.
+
+        The targets have the other IP version than the packet.
+        """
         # A MAC address stands for both IP versions, and a container has only the addresses that it is given.
-        if endpoint.macs or endpoint.managed or packet.hook != "forward":
+        if packet.mac in endpoint.macs or endpoint.managed or packet.hook != "forward":
             return
-        source, version = ip_address(packet.source), 6 if packet.version == 4 else 4
+        source, version = ip_address(packet.source), version_of(targets[0])
         of_link = self._routes_of(packet.incoming)
         same_version = [route for route in of_link if route.network.version == source.version]
         around_source = [route for route in same_version if source in route.network]
@@ -60,21 +66,23 @@ class LinkNetworks:
             return
 
         is_whole_link = all(is_within(route.network, endpoint.prefixes) for route in same_version)
-        # A file that lists both versions has said which addresses its machines have. But a machine takes an
-        # IPv6 address from each prefix of its link, so a whole link has to be closed in all of them.
-        if version in endpoint.versions and not (version == 6 and is_whole_link):
+        other_version = [route for route in of_link if route.network.version == version]
+        listed = [prefix for prefix in endpoint.prefixes if prefix.version == version]
+        lists_both = any(route.network.overlaps(prefix) for route, prefix in product(other_version, listed))
+        # A file that lists both versions on this link has said which addresses its machines have. But a
+        # machine takes an IPv6 address from each prefix, so a whole link has to be closed in all of them.
+        if lists_both and not (version == 6 and is_whole_link):
             return
         macs = self._macs_of(endpoint, packet.version)
         model = packet._replace(mac=macs.get(packet.source, b""))
         own_route = max(around_source, key=lambda route: route.network.prefixlen)
 
-        for route in of_link:
+        for route in other_version:
             # Machines behind another router cannot use a network of the link itself, nor the reverse.
             is_reachable = (route.gateway is None) == (own_route.gateway is None)
-            is_unlisted = route.network.version == version and not is_within(route.network, endpoint.prefixes)
-            if not (is_reachable and is_unlisted):
+            if not is_reachable or is_within(route.network, listed):
                 continue
-            strangers = _strangers_from(route.network, model)
+            strangers = _strangers_from(route.network, model, targets)
             if not is_whole_link:
                 strangers = [stranger._replace(source=b"") for stranger in strangers]
             if strangers:
@@ -111,11 +119,11 @@ class LinkNetworks:
         return found
 
 
-def _strangers_from(network: Network, model: Packet) -> list[Packet]:
-    """Return the packets from a network to arbitrary addresses that this host would route away."""
+def _strangers_from(network: Network, model: Packet, targets: Sequence[bytes]) -> list[Packet]:
+    """Return the packets from a network to some targets, if this host would route them away."""
     source, *_ = inner_addresses(network)
     strangers = []
-    for target in ANY_TARGETS[network.version]:
+    for target in targets:
         # The route may depend on the source, as it does for a delegated prefix on OpenWrt.
         outgoing = interfaces.towards(target, source=source, incoming=model.incoming)
         if outgoing not in ("", model.incoming):

@@ -36,6 +36,7 @@ class Setup(NamedTuple):
     addresses: tuple[str, ...] = ()  # of the Endpoint; without any, it is the host
     sources: tuple[str, ...] = ("0.0.0.0", "::")  # from which it sends
     sets: tuple[str, ...] = BOTH
+    macs: tuple[str, ...] = ()  # of the Endpoint
 
 
 class Probe(NamedTuple):
@@ -192,7 +193,8 @@ class Trial:
         clear = "nft flush ruleset; while ip rule del table 100 2>/dev/null; do :; done\n"
         labels = {"app": "client"} if setup.addresses else {"reserved:host": ""}
         spec = {"endpointSelector": {"matchLabels": labels}, "set": list(setup.sets)}
-        endpoint = document("Endpoint", "client", addresses=list(setup.addresses or [FIRST]))
+        macs = {"macs": list(setup.macs)} if setup.macs else {}
+        endpoint = document("Endpoint", "client", addresses=list(setup.addresses or [FIRST]), **macs)
         site.router.run("sh", "-ec", clear + setup.script)
         (site.policies / "endpoints.yaml").write_text(endpoint)
         (site.policies / "policy.yaml").write_text(
