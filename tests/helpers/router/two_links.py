@@ -168,9 +168,9 @@ class TwoLinks(Home):
         self.start()
 
     def add(self, name, clients):
-        """Add an endpoint before its policy exists. Meanwhile, one of another namespace has its label."""
+        """Add an endpoint before its policy exists. Meanwhile, one that needs a second label has its own."""
         stand_in = policy_document(name, {"deny": ["unused.test"]})
-        stand_in["metadata"]["namespace"] = "unused"
+        stand_in["spec"]["endpointSelector"]["matchLabels"]["unused"] = "label"
         (self.policies / ".new").write_text(json.dumps(stand_in))
         (self.policies / ".new").rename(self.policies / "stand-in.yaml")
         self._written.add("stand-in.yaml")  # The next edit removes it.
