@@ -67,6 +67,8 @@ def statements_to_watch(
     for statement in policy.selecting(endpoint):
         if counts_for_another and not statement.requirements:
             continue  # A policy for all containers does not mean those in the host's network.
+        if not (statement.dns_rules or statement.grants):
+            continue  # A machine that was never seen has such a mere restriction for each link.
         first_entry = next(name_entries(statement), None)
         if first_entry is not None:
             yield policy_key(first_entry, endpoint, workload_of), statement

@@ -40,9 +40,9 @@ No result depends on the order of the files or of their lists. docs/design/clien
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import count
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 from dnsproxy.rules.clients import as_text, file_value, only_value
@@ -54,13 +54,15 @@ from dnsproxy.rules.surroundings import ClientDirectory, PolicySources, ShortFil
 from dnsproxy.rules.whereabouts import NOWHERE
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Iterable, Mapping, Sequence
+    from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.rules.clients import Client
     from dnsproxy.rules.statements import Statement
-    from dnsproxy.rules.whereabouts import Whereabouts
+    from dnsproxy.rules.whereabouts import Link, Sighting, Whereabouts
 
 _LONGEST_NAME: Final = MAX_ENDPOINT_NAME - 10  # of a part, which may still need a number behind it
+
+_Groups: TypeAlias = "frozenset[frozenset[str]] | None"  # those of `Whereabouts.kept_apart` with a client
 
 # Endpoints are compared by identity, so a reload has to yield the same object for an unchanged one.
 _endpoints: WeakValueDictionary[Hashable, Endpoint] = WeakValueDictionary()
@@ -127,11 +129,11 @@ def _arrange(
 ) -> tuple[tuple[Endpoint, ...], Sequence[Endpoint]]:
     """Return some endpoints as the short files leave them, and the further endpoints that these need."""
     directory = directory_of(endpoints, stated)
-    made: list[Endpoint] = []
+    made: Sequence[Endpoint] = []
     named: Mapping[Client, frozenset[str]] = {}
     if directory is not None:
         relevant = _relevant_part(directory, whereabouts)
-        replacements, made = _endpoints_of(directory, relevant)
+        replacements, made = _arranger(directory, relevant.links).endpoints(relevant)
         endpoints, named = _replaced(endpoints, replacements), directory.named_clients(relevant)
     replacements, singled = single_out([*endpoints, *made], machines, named)
     return _replaced(endpoints, replacements), [*_replaced(made, replacements), *singled]
@@ -147,11 +149,19 @@ class _PartKey(NamedTuple):
     """What the clients of one part have in common."""
 
     certain: PolicySources
-    kept_apart: frozenset[frozenset[str]] | None  # the groups of `Whereabouts` that they are in
+    kept_apart: _Groups
     # The other fields are those of a `Choice`.
     by_mac: PolicySources
     present: PolicySources
     was_seen: bool
+
+
+class _Placement(NamedTuple):
+    """What is around a client, and the part that it therefore belongs to."""
+
+    key: _PartKey
+    surroundings: Surroundings
+    choice: Choice | None
 
 
 @dataclass
@@ -160,10 +170,10 @@ class _Part:
 
     key: _PartKey
     clients: list[Client] = field(default_factory=list)
-    surroundings: list[Surroundings] = field(default_factory=list)
-    choices: list[Choice] = field(default_factory=list)
+    surroundings: set[Surroundings] = field(default_factory=set)
+    choices: set[Choice] = field(default_factory=set)
 
-    @property
+    @cached_property
     def names(self) -> frozenset[str]:
         """The names of the files and Endpoints around it."""
         return self.key.certain.names | self.key.present.names
@@ -190,7 +200,7 @@ class _Part:
             endpoint,
             prefixes=tuple(client for client in self.clients if not isinstance(client, bytes)),
             macs=tuple(client for client in self.clients if isinstance(client, bytes)),
-            surroundings=_merged(self.surroundings, own_values),
+            surroundings=_merged(list(self.surroundings), own_values),
             choice=choice,
         )
         content = placed.key, placed.file, placed.document, placed.clients, placed.surroundings, choice
@@ -201,69 +211,158 @@ def _merged(alike: Sequence[Surroundings], own_values: frozenset[str]) -> Surrou
     return Surroundings(own_values.union(*(each.client_values for each in alike)), alike[0].endpoints)
 
 
-@lru_cache(2)
-def _endpoints_of(
-    directory: ClientDirectory, whereabouts: Whereabouts
-) -> tuple[dict[Endpoint, Endpoint], list[Endpoint]]:
-    """Return a replacement for each document that a file concerns, and the endpoints without a document."""
-    holders = sorted(set(directory.holders.values()), key=_holder_order)
-    names = _Names(directory.documents, holders)
-    replacements, made = {}, []
-    for holder in holders:
-        first, *others = parts = _parts(directory, holder, whereabouts)
+class _Holding:
+    """The endpoints of one holder. They are made again only if its machines move, or their names change.
+
+    A thread may ask for other whereabouts at the same time, so each memo is read and replaced as a whole.
+    """
+
+    def __init__(
+        self, directory: ClientDirectory, holder: Endpoint | ShortFile, links: tuple[Link, ...]
+    ) -> None:
+        self._directory, self._holder, self._links = directory, holder, links
+        written = holder.clients.machines if isinstance(holder, ShortFile) else holder.clients
+        self._held = [client for client in dict.fromkeys(written) if directory.holders[client] is holder]
+        self._macs = [client for client in self._held if isinstance(client, bytes)]
+        self._around_addresses = _around_addresses(directory, written, self._held, links)
+        self._last_parts: tuple[object, list[_Part]] = None, []
+        self._last_endpoints: tuple[object, list[Endpoint]] = None, []
+        # If one machine of a long file moves, these two spare the work for the other groups and parts.
+        self._last_groups: dict[Hashable, _Placement] = {}
+        self._last_derived: dict[str, tuple[_Part, Endpoint]] = {}  # by name
+
+    def endpoints(self, whereabouts: Whereabouts, names: _Names) -> list[Endpoint]:
+        """Return an endpoint for each part. If the holder is a document, the first one takes its place."""
+        places = list(map(whereabouts.by_mac.get, self._macs)), whereabouts.kept_apart
+        known_places, parts = self._last_parts
+        if places != known_places:
+            _, parts = self._last_parts = places, self._parts(whereabouts)
+
+        chosen_names = names.for_parts(self._holder, parts)
+        known, endpoints = self._last_endpoints
+        if (places, chosen_names) != known:
+            endpoints = self._endpoints_of(parts, chosen_names)
+            self._last_endpoints = (places, chosen_names), endpoints
+        return endpoints
+
+    def _parts(self, whereabouts: Whereabouts) -> list[_Part]:
+        """Return the parts. The first one has the fewest files around it, and keeps the name."""
+        placements = self._place_macs(whereabouts)
+        for client in self._held:
+            if not isinstance(client, bytes):
+                groups = _groups_of(client, whereabouts)
+                placements[client] = self._placement(self._around_addresses[client], None, groups)
+        parts: dict[_PartKey, _Part] = {}
+        for client in self._held:
+            key, surroundings, choice = placements[client]
+            part = parts.get(key) or parts.setdefault(key, _Part(key))
+            part.clients.append(client)
+            part.surroundings.add(surroundings)
+            if choice is not None:
+                part.choices.add(choice)
+        return sorted(parts.values(), key=lambda part: part.rank(self._directory.block_lists))
+
+    def _place_macs(self, whereabouts: Whereabouts) -> dict[Client, _Placement]:
+        """Return what is around each MAC address. That is worked out once for all that are alike."""
+        of_unseen: Sequence[Sighting] = ()
+        if isinstance(self._holder, Endpoint) and (seen := whereabouts.by_mac.keys() & self._macs):
+            # A laptop may answer ARP on one of its links, and send on the other, which then is never seen.
+            of_unseen = whereabouts.by_mac[min(seen)]
+
+        alike: dict[tuple[tuple[Sighting, ...], _Groups, Hashable], list[bytes]] = {}
+        for mac in self._macs:
+            sightings = tuple(whereabouts.by_mac.get(mac, of_unseen))
+            traits = sightings, _groups_of(mac, whereabouts), self._directory.kind_of(mac)
+            alike.setdefault(traits, []).append(mac)
+
+        placements: dict[Client, _Placement] = {}
+        by_group: dict[Hashable, _Placement] = {}
+        for (sightings, groups, _), macs in alike.items():
+            group = sightings, groups, *macs
+            placement = self._last_groups.get(group)
+            if placement is None:
+                surroundings, choice = self._directory.around_machines(macs, sightings, self._links)
+                placement = self._placement(surroundings, choice, groups)
+            by_group[group] = placement
+            placements |= dict.fromkeys(macs, placement)
+        self._last_groups = by_group
+        return placements
+
+    def _placement(self, surroundings: Surroundings, choice: Choice | None, groups: _Groups) -> _Placement:
+        certain = by_mac = present = self._directory.sources_of(surroundings)
+        if choice is not None:
+            by_mac, present = map(self._directory.sources_of, (choice.by_mac, choice.present))
+        key = _PartKey(certain, groups, by_mac, present, was_seen=choice is None or choice.was_seen)
+        return _Placement(key, surroundings, choice)
+
+    def _endpoints_of(self, parts: Sequence[_Part], names: Sequence[str]) -> list[Endpoint]:
+        holder, (first, *others) = self._holder, parts
         if isinstance(holder, ShortFile):
-            is_whole = _stands_for_file(directory, holder, parts)
-            made.append(_derived(holder, first, names.for_file(holder), is_whole=is_whole))
+            main = _derived(
+                holder, first, names[0], is_whole=_stands_for_file(self._directory, holder, parts)
+            )
         elif others and not holder.macs:
             # The labels of the document select all its parts, so a policy for this one needs its addresses.
             values = sorted(map(only_value, first.clients))
             labels = {**holder.labels, CLIENT_LABEL: ",".join(values)}
-            replacements[holder] = first.placed(
-                replace(holder, labels=labels, document=holder), frozenset(values)
-            )
+            main = first.placed(replace(holder, labels=labels, document=holder), frozenset(values))
         elif others or first.choices or any(each.client_values for each in first.surroundings):
-            replacements[holder] = first.placed(replace(holder, document=holder))
-        for part in others:
-            name = names.for_part(holder, differences=part.names - first.names)
-            made.append(_derived(holder, part, name, is_whole=False))
-    return replacements, made
+            main = first.placed(replace(holder, document=holder))
+        else:  # No file concerns the document.
+            main = holder
+
+        derived = {}
+        for part, name in zip(others, names[1:], strict=True):
+            known = self._last_derived.get(name)
+            if known is None or known[0] != part:
+                known = part, _derived(holder, part, name, is_whole=False)
+            derived[name] = known
+        self._last_derived = derived
+        return [main, *(endpoint for _, endpoint in derived.values())]
+
+
+class _Arranger:
+    """Makes the endpoints of a directory on a host with some links, for any whereabouts of its machines."""
+
+    def __init__(self, directory: ClientDirectory, links: tuple[Link, ...]) -> None:
+        self._documents = directory.documents
+        holders = sorted(set(directory.holders.values()), key=_holder_order)
+        self._holdings = {holder: _Holding(directory, holder, links) for holder in holders}
+
+    def endpoints(self, whereabouts: Whereabouts) -> tuple[dict[Endpoint, Endpoint], list[Endpoint]]:
+        """Return what takes the place of each document, and the endpoints without a document."""
+        names = _Names(self._documents, self._holdings)
+        replacements, made = {}, []
+        for holder, holding in self._holdings.items():
+            main, *others = holding.endpoints(whereabouts, names)
+            if isinstance(holder, ShortFile):
+                made.append(main)
+            else:
+                replacements[holder] = main
+            made += others
+        return replacements, made
+
+
+# Each of the two directories is arranged for the files alone, and for the links of this host.
+_arranger: Final = lru_cache(4)(_Arranger)
+
+
+def _groups_of(client: Client, whereabouts: Whereabouts) -> _Groups:
+    return whereabouts.groups_of.get(as_text(client)) if whereabouts.kept_apart else None
 
 
 def _holder_order(holder: Endpoint | ShortFile) -> tuple[str, str]:
     return holder.name, holder.key if isinstance(holder, Endpoint) else ""
 
 
-def _parts(directory: ClientDirectory, holder: Endpoint | ShortFile, whereabouts: Whereabouts) -> list[_Part]:
-    """Return the parts of a holder. The first one has the fewest files around it, and keeps the name."""
-    written = holder.clients.machines if isinstance(holder, ShortFile) else holder.clients
-    held = [client for client in dict.fromkeys(written) if directory.holders[client] is holder]
-    around = _around_addresses(directory, written, held, whereabouts)
-    parts: dict[_PartKey, _Part] = {}
-    for client in held:
-        if isinstance(client, bytes):
-            surroundings, choice = directory.around_machine(client, whereabouts)
-        else:
-            surroundings, choice = around[client], None
-        certain = by_mac = present = directory.sources_of(surroundings)
-        if choice is not None:
-            by_mac, present = map(directory.sources_of, (choice.by_mac, choice.present))
-        groups = whereabouts.groups_of.get(as_text(client)) if whereabouts.kept_apart else None
-        key = _PartKey(certain, groups, by_mac, present, was_seen=choice is None or choice.was_seen)
-        part = parts.setdefault(key, _Part(key))
-        part.clients.append(client)
-        part.surroundings.append(surroundings)
-        part.choices += [choice] if choice else []
-    return sorted(parts.values(), key=lambda part: part.rank(directory.block_lists))
-
-
 def _around_addresses(
-    directory: ClientDirectory, written: Sequence[Client], held: Sequence[Client], whereabouts: Whereabouts
+    directory: ClientDirectory, written: Sequence[Client], held: Sequence[Client], links: Sequence[Link]
 ) -> dict[Client, Surroundings]:
     """Return the surroundings of the addresses and networks that a holder has written, and `held`."""
     written_networks, held_networks = by_version(written), by_version(held)
     around: dict[Client, Surroundings] = {}
     for networks in (written_networks if len(held_networks) == 2 else held_networks).values():
-        around |= {each: directory.around_networks([each], whereabouts.links) for each in networks}
+        around |= {each: directory.around_networks([each], links) for each in networks}
     if len(held_networks) < 2:
         return around
 
@@ -278,7 +377,7 @@ def _around_addresses(
 
     # Within each version all are alike, so one example of each shows what the other version adds.
     examples = [min(networks) for networks in held_networks.values()]
-    joined = directory.around_networks(examples, whereabouts.links)
+    joined = directory.around_networks(examples, links)
     return {
         client: Surroundings(own.client_values | joined.client_values, joined.endpoints)
         for client, own in around.items()
@@ -323,18 +422,24 @@ class _Names:
     def __init__(self, documents: Iterable[Endpoint], holders: Iterable[Endpoint | ShortFile]) -> None:
         self._of_documents = {HOST_KEY.partition("/")[2], *(document.name for document in documents)}
         self._taken = self._of_documents.union(holder.name for holder in holders)
+        self._numbers: dict[str, Iterator[int]] = {}  # those that are still to be tried behind each name
 
-    def for_file(self, file: ShortFile) -> str:
-        """Return the name of a file, with a number behind it if an Endpoint has that name."""
-        return self._unused(file.name) if file.name in self._of_documents else file.name
+    def for_parts(self, holder: Endpoint | ShortFile, parts: Sequence[_Part]) -> list[str]:
+        """Return the names of a holder's parts.
 
-    def for_part(self, holder: Endpoint | ShortFile, differences: frozenset[str]) -> str:
-        """Return the name of a holder, followed by that of a file or Endpoint that sets the part apart."""
-        wanted = f"{holder.name}-{min(differences)}" if differences else holder.name
-        return self._unused(wanted[:_LONGEST_NAME].rstrip("-."))
+        The first has that of the holder, with a number behind it if an Endpoint has the name of a file. In
+        the others, it is followed by the name of a file or Endpoint that sets the part apart.
+        """
+        is_taken = isinstance(holder, ShortFile) and holder.name in self._of_documents
+        names = [self._unused(holder.name) if is_taken else holder.name]
+        for part in parts[1:]:
+            differences = part.names - parts[0].names
+            wanted = f"{holder.name}-{min(differences)}" if differences else holder.name
+            names.append(self._unused(wanted[:_LONGEST_NAME].rstrip("-.")))
+        return names
 
     def _unused(self, wanted: str) -> str:
-        name, numbers = wanted, count(2)
+        name, numbers = wanted, self._numbers.setdefault(wanted, count(2))
         while name in self._taken:
             name = f"{wanted}-{next(numbers)}"
         self._taken.add(name)

@@ -64,7 +64,7 @@ def enclosing(clients: Iterable[Client], lengths: Sequence[int]) -> Iterator[Cli
             yield from (client.supernet(new_prefix=length) for length in lengths if length < client.prefixlen)
 
 
-def narrowest(client: _C, known: Container[Client], lengths: Sequence[int]) -> _C | None:
+def narrowest(client: _C, known: Container[object], lengths: Sequence[int]) -> _C | None:
     """Return a client itself if it is `known`, or else the narrowest known network around it."""
     return cast("_C | None", next((each for each in enclosing([client], lengths) if each in known), None))
 

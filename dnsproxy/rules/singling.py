@@ -78,8 +78,11 @@ def can_single_out(machine: Client, origin: Endpoint) -> bool:
     A machine that was singled out from `::/0` would escape this endpoint.
     """
     written = (*origin.written_clients, *origin.singled_out)
-    if (claim := narrowest(machine, written, prefix_lengths(written))) is None:
-        return False
+    claim = narrowest(machine, written, prefix_lengths(written))
+    return claim is not None and _is_certain(claim)
+
+
+def _is_certain(claim: Client) -> bool:
     return isinstance(claim, bytes) or claim.version == 4 or claim.prefixlen >= _IPV6_LINK
 
 
@@ -98,7 +101,7 @@ def single_out(
     for machine in sorted(machines, key=as_text):
         # A client without an endpoint is refused, and must stay so.
         claim = narrowest(machine, owners, lengths)
-        if claim is not None and can_single_out(machine, owners[claim]):
+        if claim is not None and _is_certain(claim):
             by_origin.setdefault(owners[claim], []).append(machine)
 
     replacements, made = {}, []
@@ -129,6 +132,8 @@ def endpoint_for(
     name, numbers = wanted, count(2)
     while name in taken:
         name = f"{wanted}-{next(numbers)}"
+    if known := _endpoints.get((origin, name, machine, values)):  # This spares a copy of the surroundings.
+        return known
     alone = replace(
         _selected_as(origin, values),
         name=name,
@@ -158,10 +163,11 @@ def _selected_as(endpoint: Endpoint, values: frozenset[str]) -> Endpoint:
 
 
 def _without(origin: Endpoint, listed: tuple[Client, ...]) -> Endpoint:
+    leaving = set(listed)
     return replace(
         origin,
-        prefixes=tuple(prefix for prefix in origin.prefixes if prefix not in listed),
-        macs=tuple(mac for mac in origin.macs if mac not in listed),
+        prefixes=tuple(prefix for prefix in origin.prefixes if prefix not in leaving),
+        macs=tuple(mac for mac in origin.macs if mac not in leaving),
         document=_document_of(origin),
         singled_out=listed,
     )

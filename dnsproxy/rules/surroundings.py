@@ -26,6 +26,7 @@ that is on several links, as on a trunk, has around it all that it would have on
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import cache, lru_cache
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -41,10 +42,10 @@ from dnsproxy.rules.clients import (
     prefix_lengths,
 )
 from dnsproxy.rules.endpoints import Choice, Surroundings
-from dnsproxy.rules.whereabouts import Sighting, Whereabouts
+from dnsproxy.rules.whereabouts import Sighting, Whereabouts, prefixes_of
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Iterable, Mapping, Sequence
+    from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 
     from dnsproxy.rules.clients import Client, Clients
     from dnsproxy.rules.endpoints import Endpoint
@@ -119,6 +120,14 @@ class ClientDirectory:
                 if (value := only_value(client)) in self._selectors:
                     self._values.setdefault(client, set()).add(value)
 
+        # All that a document has beside a MAC address counts as one machine.
+        self._of_documents = {
+            each: self._around(each.clients, owners_of=())._replace(endpoints=(each,))
+            for each in set(self._owners.values())
+            if each.macs
+        }
+        self._kinds: dict[bytes, Hashable] = {}  # the results of `kind_of`
+
     def _share_named_clients(self, shortest_files: Mapping[Client, ShortFile]) -> None:
         """Give a policy that names a client to the others of its file too, if the files treat them alike.
 
@@ -153,61 +162,73 @@ class ClientDirectory:
         """Return what is around some networks that have the same holder, and count as the same machines."""
         # A policy that covers the IPv4 of a link covers its IPv6 too.
         in_ipv6 = [network for network in networks if network.version == 6]
-        of_links = [link.ipv4 for link in links if link.ipv4 and any(map(link.has, in_ipv6))]
+        links_to_try = links if in_ipv6 else ()
+        of_links = [link.ipv4 for link in links_to_try if link.ipv4 and any(map(link.has, in_ipv6))]
         owned = networks if len(in_ipv6) < len(networks) else [*networks, *of_links]
-        return self._around_holder(networks[0], [*networks, *of_links], owners_of=owned)
+        document = self._owners.get(networks[0])
+        if document is None:
+            return self._around([*networks, *of_links], owners_of=owned)
+        around = self._around([*networks, *of_links], owners_of=networks[:1])
+        return _within(self._of_documents[document], around) if document.macs else around
 
-    def around_machine(self, mac: bytes, whereabouts: Whereabouts) -> tuple[Surroundings, Choice | None]:
-        """Return what is certainly around a MAC address, and what its addresses change about that."""
-        sightings = whereabouts.by_mac.get(mac) or self._sightings_of_sibling(mac, whereabouts)
-        places = [self.around_sighting(mac, each, whereabouts) for each in sightings]
-        if not places:
-            places = [self.around_sighting(mac, None, whereabouts)]
-        certain = _united([certain for certain, _ in places])
-        present = _united([present for _, present in places])
+    def around_macs(self, macs: Sequence[bytes]) -> Surroundings:
+        """Return what is around some MAC addresses of one holder, wherever they are."""
+        if document := self._owners.get(macs[0]):
+            return self._of_documents[document]
+        return self._around(macs, owners_of=())
+
+    def kind_of(self, mac: bytes) -> Hashable:
+        """Return a value that MAC addresses share if they get the same policies in the same place."""
+        if (kind := self._kinds.get(mac)) is None:
+            kind = self._kinds[mac] = self._owners.get(mac) or self.sources_of(self.around_macs([mac]))
+        return kind
+
+    def around_machines(
+        self, macs: Sequence[bytes], sightings: Sequence[Sighting], links: tuple[Link, ...]
+    ) -> tuple[Surroundings, Choice | None]:
+        """Return what is certainly around some MAC addresses, and what their addresses change about that.
+
+        They are of one holder and of one kind, and all have these sightings.
+        """
+        places = list(map(self._around_sighting, sightings)) or [_around_any_link(self, links)]
+        by_mac = self.around_macs(macs)
+        certain = _within(by_mac, _united([certain for certain, _ in places]))
+        present = _within(by_mac, _united([present for _, present in places]))
         if self.sources_of(present) == self.sources_of(certain):
             return certain, None
-        by_mac = self._around_holder(mac, (), owners_of=())
         return certain, Choice(by_mac=by_mac, present=present, was_seen=bool(sightings))
 
-    def around_sighting(
-        self, mac: bytes, sighting: Sighting | None, whereabouts: Whereabouts
-    ) -> tuple[Surroundings, Surroundings]:
-        """Return what is certainly around a MAC address on one link, and what is with its addresses there."""
-        links = [sighting.link] if sighting else whereabouts.links
-        on_links = [network for link in links for network in link.networks]
-        unavoidable = [*_EVERYBODY, *on_links] if len(links) == 1 else _EVERYBODY
-        certain = self._around_holder(mac, unavoidable, owners_of=unavoidable)
+    def sources_at(self, mac: bytes, sighting: Sighting) -> PolicySources:
+        """Return what would give policies to a MAC address if it had only one of its sightings."""
+        _, present = self._around_sighting(sighting)
+        return self.sources_of(_within(self.around_macs([mac]), present))
 
-        if sighting is None:
-            chosen = [prefix for link in links for prefix in link.prefixes]
-        else:
-            chosen = list(sighting.addresses)
+    def _around_sighting(self, sighting: Sighting) -> tuple[Surroundings, Surroundings]:
+        return self.around_place([*_EVERYBODY, *sighting.link.networks], sighting.addresses)
+
+    def around_place(
+        self, unavoidable: Sequence[Network], chosen: Collection[Network]
+    ) -> tuple[Surroundings, Surroundings]:
+        """Return what is around any machine in some networks, without and with those that it has chosen."""
+        certain = self._around(unavoidable, owners_of=unavoidable)
+        if not chosen:
+            return certain, certain
         # The Endpoint of an address replaces that of the link, as it would without the MAC address.
         versions = {network.version for network in chosen}
         owned = [*chosen, *(network for network in unavoidable if network.version not in versions)]
-        present = self._around_holder(mac, [*unavoidable, *chosen], owners_of=owned)
+        present = self._around([*unavoidable, *chosen], owners_of=owned)
         # What was saved for one of its addresses counts like a file for that address.
         saved = map(machine_value, self.named_machines.intersection(chosen))
         return certain, present._replace(client_values=present.client_values.union(saved))
 
-    def _sightings_of_sibling(self, mac: bytes, whereabouts: Whereabouts) -> list[Sighting]:
-        """Return where another MAC address of the same document was seen.
-
-        A laptop may answer ARP on one of its links, and send on the other, which then is never seen.
-        """
-        siblings = self._owners[mac].macs if mac in self._owners else ()
-        seen = min(whereabouts.by_mac.keys() & siblings, default=None)
-        return whereabouts.by_mac[seen] if seen else []
-
     def relevant_part(self, whereabouts: Whereabouts) -> Whereabouts:
         """Return whereabouts that stay equal for as long as every machine has the same surroundings."""
         sightings = set()
+        around_link = cache(lambda link: set(enclosing(link.networks, self._lengths)))
         for mac, (link, addresses) in whereabouts.sightings:
             if mac in self.holders:
                 known = (narrowest(address, self.holders, self._lengths) for address in addresses)
-                of_link = set(enclosing(link.networks, self._lengths))
-                chosen = frozenset(network for network in known if network and network not in of_link)
+                chosen = frozenset(each for each in known if each and each not in around_link(link))
                 chosen |= addresses & self.named_machines
                 sightings.add((mac, Sighting(link, chosen)))
             elif mac in self.macs:
@@ -227,17 +248,6 @@ class ClientDirectory:
                     values[address] = values.get(address, frozenset()) | values[mac]
         return values
 
-    def _around_holder(
-        self, client: Client, networks: Iterable[Network], *, owners_of: Iterable[Client]
-    ) -> Surroundings:
-        """Return what is around a client that lies in some networks."""
-        document = self._owners.get(client)
-        if document is None:
-            return self._around([client, *networks], owners_of=owners_of)
-        # All that a document has beside a MAC address counts as one machine.
-        written = document.clients if document.macs else [client]
-        return self._around([*written, *networks], owners_of=[client])
-
     def _around(self, clients: Iterable[Client], *, owners_of: Iterable[Client]) -> Surroundings:
         """Return the files around some clients, and the Endpoints that have those of `owners_of`."""
         values: set[str] = set()
@@ -246,18 +256,35 @@ class ClientDirectory:
 
         claims = {claim for client in owners_of if (claim := narrowest(client, self._owners, self._lengths))}
         # An Endpoint that has a machine in one IP version replaces a wider one in the other version too.
-        claims = {claim for claim in claims if not self._is_replaced(claim, claims)} or claims
+        claims = (claims - self._replaced(claims)) or claims
         endpoints = sorted({self._owners[claim] for claim in claims}, key=lambda endpoint: endpoint.key)
         return Surroundings(frozenset(values), tuple(endpoints))
 
-    def _is_replaced(self, claim: Client, claims: Iterable[Client]) -> bool:
-        """Tell whether the Endpoint of a claim is `everybody`, or is around one of the other version."""
-        if isinstance(claim, bytes) or claim in _EVERYBODY:
-            return claim in _EVERYBODY
-        owner = self._owners[claim]
-        others = by_version(claims).get(4 if claim.version == 6 else 6, ())
-        inner = [other for other in others if self._owners[other] is not owner]
-        return any(self._owners.get(wider) is owner for wider in enclosing(inner, self._lengths))
+    def _replaced(self, claims: Iterable[Client]) -> set[Network]:
+        """Return the claims of `everybody`, and of each Endpoint around another one of the other version."""
+        networks = by_version(claims)
+        replaced: set[Network] = set(_EVERYBODY)
+        for version, own in networks.items():
+            outer_endpoints = set()
+            for inner in networks.get(4 if version == 6 else 6, ()):
+                around = set(map(self._owners.get, enclosing([inner], self._lengths)))
+                outer_endpoints |= around - {self._owners[inner]}
+            replaced.update(claim for claim in own if self._owners[claim] in outer_endpoints)
+        return replaced
+
+
+@lru_cache(2)  # This walks all links, and is the same for every machine.
+def _around_any_link(
+    directory: ClientDirectory, links: tuple[Link, ...]
+) -> tuple[Surroundings, Surroundings]:
+    """Return `around_place` for a machine that was never seen."""
+    unavoidable = [*_EVERYBODY, *links[0].networks] if len(links) == 1 else _EVERYBODY
+    return directory.around_place(unavoidable, prefixes_of(links))
+
+
+def _within(own: Surroundings, place: Surroundings) -> Surroundings:
+    """Return what is around a client in some place. A document of its own replaces the Endpoints there."""
+    return Surroundings(own.client_values | place.client_values, own.endpoints or place.endpoints)
 
 
 def _united(several: Sequence[Surroundings]) -> Surroundings:

@@ -11,9 +11,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from dnsproxy.wire.addresses import Network
 
 
@@ -23,6 +26,9 @@ class Link:
 
     name: str
     prefixes: tuple[Network, ...]
+
+    def __hash__(self) -> int:
+        return hash(self.name)  # Each sighting asks for it, and that of a network is slow.
 
     def has(self, network: Network) -> bool:
         """Tell whether a network lies inside one of its prefixes."""
@@ -49,6 +55,11 @@ class Link:
     def networks(self) -> tuple[Network, ...]:
         """The networks that every machine on the link is in, whatever addresses it takes."""
         return (self.ipv4, *self.ipv6) if self.ipv4 else self.ipv6
+
+
+def prefixes_of(links: Iterable[Link]) -> list[Network]:
+    """Return the prefixes of some links."""
+    return list(chain.from_iterable(link.prefixes for link in links))
 
 
 class Sighting(NamedTuple):

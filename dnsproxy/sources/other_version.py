@@ -21,11 +21,13 @@ from collections import defaultdict
 from dataclasses import replace
 from functools import cache
 from ipaddress import ip_network
+from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
+from dnsproxy.rules.clients import enclosing, narrowest, prefix_lengths
 from dnsproxy.rules.compiled import version_of
 from dnsproxy.rules.endpoints import EndpointTable
-from dnsproxy.rules.successions import owner_of_network
+from dnsproxy.rules.whereabouts import prefixes_of
 from dnsproxy.sources.version_gaps import GapFinder, allows_more
 
 if TYPE_CHECKING:
@@ -87,9 +89,10 @@ class Exposure:
         self.endpoints = set(filter(self._is_exposed, machines))
 
         self._covering: dict[Network, Endpoint] = {}  # the endpoint that gets each IPv6 prefix of a link
-        self._on_covered_links: set[Endpoint] = set()
-        for link in links:
-            self._cover(link, machines)
+        lengths = prefix_lengths(chain.from_iterable(each.prefixes for each in table.endpoints))
+        covered_links = [link for link in links if self._cover(link, lengths)]
+        # The other endpoints on these links must not lose their IPv6 there, even if they are free.
+        self._on_covered_links = _on_links(machines, covered_links)
         self.endpoints |= self._on_covered_links
         # These machines need their MAC addresses only for their grants and saved names.
         self._only_singled_out: set[Endpoint] = set()
@@ -121,17 +124,27 @@ class Exposure:
                 self._only_singled_out.add(endpoint)
             self.endpoints.add(endpoint)
 
-    def _cover(self, link: Link, machines: Sequence[Endpoint]) -> None:
-        """Give the IPv6 networks of a link to the exposed endpoint that has all of its IPv4."""
-        owner = owner_of_network(self._table, link.ipv4) if link.ipv4 else None
+    def _cover(self, link: Link, lengths: Sequence[int]) -> bool:
+        """Give a link's IPv6 networks to the exposed endpoint with all of its IPv4; False if it gets none.
+
+        `lengths` are those of all prefixes in the table.
+        """
+        claims = self._table.claims
+
+        def owner_of(network: Network) -> Endpoint | None:
+            claim = narrowest(network, claims, lengths)
+            return None if claim is None else claims[claim]
+
+        owner = owner_of(link.ipv4) if link.ipv4 else None
         if owner is None or owner not in self.endpoints:
-            return
+            return False
+        is_covered = False
         for prefix in link.ipv6:
-            wider = None if prefix in self._table.claims else owner_of_network(self._table, prefix)
+            wider = None if prefix in claims else owner_of(prefix)
             if wider and wider is not owner and _gives_way(self._rules_of(wider), self._rules_of(owner)):
                 self._covering[prefix] = owner
-                # The other endpoints on the link must not lose their IPv6 to it, even if they are free.
-                self._on_covered_links.update(each for each in machines if any(map(link.has, each.prefixes)))
+                is_covered = True
+        return is_covered
 
     def machines(
         self,
@@ -212,6 +225,13 @@ def with_additions(table: EndpointTable, completed: Mapping[Endpoint, Endpoint])
     if not completed:
         return table
     return EndpointTable([completed.get(each, each) for each in table.endpoints], table.host)
+
+
+def _on_links(endpoints: Iterable[Endpoint], links: Iterable[Link]) -> set[Endpoint]:
+    """Return the endpoints that have an address or a network on one of some links."""
+    networks = set(prefixes_of(links))
+    lengths = prefix_lengths(networks)
+    return {each for each in endpoints if not networks.isdisjoint(enclosing(each.prefixes, lengths))}
 
 
 def _has_more(selection: Selection, other: Selection) -> bool:

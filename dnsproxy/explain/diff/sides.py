@@ -82,7 +82,7 @@ class EndpointRules:
         return self._views[server]
 
     def terms(self, servers: Iterable[bytes]) -> object:
-        """Return a value that both sides share only if they judge all queries to some servers alike."""
+        """Return a value that sides with the same host share only if they judge queries to servers alike."""
         endpoint, table = self.endpoint, self.force.endpoints
         # Which rules count at another server, and who is this host, can depend on other endpoints.
         if endpoint is None or table.host.is_wide:
@@ -92,8 +92,7 @@ class EndpointRules:
         # Policies add up, so the order of the files, which a request may have changed, does not matter.
         statements = {statement.origin or statement for statement in self.selection.statements}
         _, timed_grants = self.force.policy.terms(endpoint)
-        host = table.host.claims, [self.force.is_local(address) for address in table.host_addresses]
-        return endpoint.key, statements, timed_grants, self.selection.requested_audit, self.is_filtered, host
+        return endpoint.key, statements, timed_grants, self.selection.requested_audit, self.is_filtered
 
     def follows_cnames(self, verdict: Verdict) -> bool:
         """Tell whether the client may ask for the CNAME targets of a name."""

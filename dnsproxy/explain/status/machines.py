@@ -39,8 +39,7 @@ def _machines_on_several_links(daemon: Daemon) -> Iterator[Finding]:
     for mac, sightings in sorted(whereabouts.by_mac.items()):
         if len(sightings) == 1 or mac not in directory.holders:
             continue
-        places = (directory.around_sighting(mac, each, whereabouts) for each in sightings)
-        if len({directory.sources_of(present) for _, present in places}) > 1:
+        if len({directory.sources_at(mac, each) for each in sightings}) > 1:
             links = " and ".join(sighting.link.name for sighting in sightings)
             message = f"{mac.hex(':')} is on {links}, so the policies of each link apply to it on all of them"
             fix = (
