@@ -25,6 +25,7 @@ from dnsproxy.rules.entries import (
     is_like_port,
     is_mistyped_address,
     no_name,
+    several_ports,
     split_entry,
 )
 from dnsproxy.rules.fields import (
@@ -197,6 +198,15 @@ class _Entry(CamelModel):
         for key, synonym in ("name", "matchName"), ("pattern", "matchPattern"):
             if isinstance(value, dict) and key in value and synonym in value:
                 raise FaultError(f"means the same as `{key}`: write one entry for each {key}", synonym)
+        return value
+
+    @model_validator(mode="before")
+    @classmethod
+    def _no_ports_as_text(cls, value: object) -> object:
+        """Refuse `ports: 80,443/tcp` here, since the advice for any list would open 80/udp too."""
+        ports = value.get("ports") if isinstance(value, dict) and "ports" in cls.model_fields else None
+        if isinstance(ports, str) and (listed := several_ports(ports)):
+            raise FaultError(f"expected a list: write [{', '.join(listed)}]", "ports")
         return value
 
     @property
@@ -394,14 +404,13 @@ def _has_port(text: str) -> bool:
 
 def _with_stray_ports(entries: list[object]) -> Iterator[tuple[int, str]]:
     """Yield the place of each entry with a port that further ports follow, and all of them as one text."""
-
-    def is_port(entry: object) -> bool:
-        # Without a protocol, a text such as `ping` or `10-20` is a valid name.
-        return type(entry) is int or (isinstance(entry, str) and "/" in entry and bool(is_like_port(entry)))
-
     for place, (entry, following) in enumerate(pairwise(entries)):
-        if is_port(following) and isinstance(entry, str) and _has_port(entry):
-            yield place, ",".join([entry, *map(str, takewhile(is_port, entries[place + 1 :]))])
+        # Without a protocol, a text such as `ping` or `10-20` is a valid name. So only a port that cannot
+        # be a name makes this an error, and the advice then has the others too.
+        is_no_name = type(following) is int or (isinstance(following, str) and "/" in following)
+        if is_no_name and is_like_port(str(following)) and isinstance(entry, str) and _has_port(entry):
+            ports = takewhile(is_like_port, map(str, entries[place + 1 :]))
+            yield place, ",".join([entry, *ports])
 
 
 class EgressPolicySpec(CamelModel):
@@ -612,10 +621,9 @@ def _expanded(short: Document) -> ShortPolicy:
     """Return the EgressPolicy for a document in short form. It has the name of its file."""
     words = re.findall("[a-z0-9]+", PurePath(short.file).stem.lower())
     name = "-".join(words)[:_LONGEST_SHORT_NAME].rstrip("-") or "policy"
-    for key in "except", "exclude":
-        if key in short.value:
-            advice = reshaping.without_except(short.value, key, name)
-            raise DocumentError([short.problem((key,), advice, key=True)])
+    if found := reshaping.advice_on_except(short.value, name):
+        key, advice = found
+        raise DocumentError([short.problem((key,), advice, key=True)])
     value = {
         "apiVersion": "dnsproxy/v1",
         "kind": "EgressPolicy",

@@ -35,12 +35,12 @@ class Entry(NamedTuple):
 
 
 class SeveralPortsError(ValueError):
-    """An entry has a list of ports. `meant` has an entry for each of them."""
+    """An entry has a list of ports. The message has an entry for each of them."""
 
     def __init__(self, entry: Entry, ports: list[str]) -> None:
         host = f"[{entry.subject}]" if ":" in entry.subject else entry.subject
-        self.entry, self.meant = entry, [f"{host}:{port}" for port in ports]
-        quoted = " and ".join(f'"{each}"' for each in self.meant)
+        self.entry = entry
+        quoted = " and ".join(f'"{host}:{port}"' for port in ports)
         super().__init__(f"an entry has only one port or range: write {quoted}")
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import TYPE_CHECKING, Any, Final
 
 from dnsproxy.rules.fields import read_client
@@ -11,10 +12,13 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 _LONGEST_VALUE: Final = 500  # characters that a message repeats
+_EXCEPT_KEYS: Final = "except", "exclude"
+_GUIDE: Final = 'see "Leave one device out" in docs/router.md'
 
 _LONG_FORM: Final = """\
 deny: []
 ---
+# If a machine has an Endpoint already, list the name of that behind NotIn instead.
 apiVersion: dnsproxy/v1
 kind: Endpoint
 metadata: {{name: {name}-except}}
@@ -44,23 +48,45 @@ def without_list(items: Sequence[Any]) -> str | None:
     else:  # Each key may have got a dash of its own.
         advice, first = "write:", {}
         for item in items:
-            first |= item
+            for key, value in item.items():
+                is_repeated = key in first and isinstance(value, list)
+                first[key] = [*_as_list(first[key]), *value] if is_repeated else value
     return "\n".join([f"a policy cannot be an item of a list: {advice}", *_as_lines(first)])
 
 
-def without_except(policy: Mapping[str, Any], key: str, name: str) -> str:
-    """Return advice for a `key` such as `except` beside `clients`, in the short file with this `name`."""
-    excepted = _as_list(policy[key])
+def advice_on_except(policy: Mapping[str, Any], name: str) -> tuple[str, str] | None:
+    """Return the key at fault and advice, if the short file `name` has `except` beside or among `clients`."""
+    keys = [key for key in _EXCEPT_KEYS if key in policy]
+    excepted = [each for key in keys for each in _items(policy[key])]
+    clients = []
+    for client in _as_list(policy.get("clients", [])):
+        if isinstance(client, dict) and len(client) == 1 and next(iter(client)) in _EXCEPT_KEYS:
+            keys.append("clients")
+            excepted += _items(*client.values())
+        else:
+            clients.append(client)
+    if not keys:
+        return None
     machines = _as_endpoint_spec(excepted)
-    if machines is None:
-        return (
-            f"`{key}` is not valid here. To take names out of a list, write its entry as "
-            f'{{file: NAME, except: {_as_text(excepted)}}}. For machines, see "Leave one device out" in '
-            "docs/router.md"
-        )
-    clients = _as_list(policy.get("clients", []))
+    if machines and any(client != "host" for client in clients):
+        rules = {key: value for key, value in policy.items() if key not in ("clients", *_EXCEPT_KEYS)}
+        return keys[0], _long_form(name, clients, machines, rules)
+    are_names = excepted and not machines and all(isinstance(each, str) and "." in each for each in excepted)
+    if not are_names:
+        return keys[
+            0
+        ], f"this key is not valid here: remove it. To leave a machine out of a network, {_GUIDE}"
+    return keys[0], (
+        "this key is not valid here. To take names out of a list, write its entry as "
+        f"{{file: NAME, except: {_as_text(excepted)}}}. For machines, {_GUIDE}"
+    )
+
+
+def _long_form(
+    name: str, clients: Sequence[object], machines: Mapping[str, object], rules: Mapping[str, object]
+) -> str:
+    """Return advice with a file that gives the `rules` to the `clients`, apart from some `machines`."""
     has_host = "host" in clients
-    rules = {each: value for each, value in policy.items() if each not in ("clients", key)}
     # The selector below never matches this host.
     first_step = "give `host` a file of its own, and " if has_host else ""
     lines = [
@@ -90,10 +116,15 @@ def _as_list(value: object) -> list[object]:
     return value if isinstance(value, list) else [value]
 
 
+def _items(value: object) -> list[object]:
+    """Return the items of a list, also of one that was written without its brackets."""
+    return list(re.split(r"[,\s]+", value)) if isinstance(value, str) else _as_list(value)
+
+
 def _as_lines(mapping: Mapping[str, object]) -> Iterator[str]:
     return (f"{key}: {_as_text(value)}" for key, value in mapping.items())
 
 
 def _as_text(value: object) -> str:
-    text = json.dumps(value)
+    text = json.dumps(value, ensure_ascii=False)
     return text if len(text) <= _LONGEST_VALUE else "AS YOU HAVE IT"

@@ -176,6 +176,8 @@ def test_so_do_those_of_an_address(site, key, subject, form):
         ("[a.test, example.com:80,443/TCP]", '"example.com:80/TCP" and "example.com:443/TCP"'),
         ("[example.com:80,8000-8010]", "NAME:8000-8010"),
         ("[{name: example.com, ports: '80,443'}]", "write [80, 443]"),
+        ("[example.com:80,443,8000-8010,ping]", '"example.com:8000-8010" and "example.com:ping"'),
+        ("[{name: example.com, ports: '80,443/tcp'}]", "[80/tcp, 443/tcp]"),
         ("[{name: example.com, ports: 443}]", "write [443]"),
         ("[{name: example.com, ports: ['80,443']}]", "[80, 443]"),
     ],
@@ -197,6 +199,14 @@ def test_a_denied_name_is_not_advised_to_have_ports(site, entries):
 def test_a_short_policy_in_a_list_is_shown_without_it(site, second_key):
     site.accept(shown_file(site.refusal(f"- {CLIENT}{second_key}: ['*.example.com:443']\n")))
     assert [site.allows(name) for name in ("a.example.com:443", "example.org")] == [True, False]
+
+
+def test_a_key_that_several_items_have_keeps_all_its_entries(site):
+    items = "- allow: ['*.test']\n- deny: [a.test]\n- deny: [b.test]\n- allow: [b\xfccher.example]\n"
+    shown = shown_file(site.refusal(f"- {CLIENT}{items}"))
+    assert "b\xfccher.example" in shown
+    site.accept(shown)
+    assert [site.allows(name) for name in ("a.test", "b.test", "c.test")] == [False, False, True]
 
 
 def test_several_short_policies_in_a_list_need_a_file_each(site):
@@ -232,6 +242,34 @@ def test_except_beside_clients_is_shown_the_long_form(site, key, rules, network,
     clients = free, "10.2.0.5", other, other[:-1] + "9"
     assert [site.allows("ads.example.com", client) for client in clients] == [True, True, False, False]
     assert site.allows("example.com", other)
+
+
+@pytest.mark.parametrize(
+    "clients",
+    [
+        "clients: [10.1.0.0/24]\nexcept: 10.1.0.7, 10.1.0.8",
+        "clients:\n- 10.1.0.0/24\n- except: [10.1.0.7, 10.1.0.8]",
+        "clients:\n- 10.1.0.0/24\n- except: 10.1.0.7\n- except: 10.1.0.8",
+    ],
+)
+def test_so_are_other_spellings_of_except(site, clients):
+    site.accept(shown_file(site.refusal(f"{clients}\ndeny: [a.test]\n")))
+    assert [site.allows("a.test", f"10.1.0.{last}") for last in (7, 8, 9)] == [True, True, False]
+
+
+def test_the_long_form_says_what_to_do_for_a_machine_with_an_endpoint(site):
+    said = site.refusal("clients: [10.1.0.0/24]\nexcept: [10.1.0.7]\ndeny: [a.test]\n")
+    assert "has an Endpoint already" in shown_file(said)
+
+
+@pytest.mark.parametrize("rest", ["except:", "except: [host]", "except: [{a: b}]", "except: [10.1.0.7]"])
+def test_an_except_that_leaves_out_no_client_is_shown_no_form_that_fails(site, rest):
+    said = site.refusal(f"clients: [host]\n{rest}\nallow: []\n")
+    assert ("clients: []" in said, "except: [" in said, "Leave one device out" in said) == (
+        False,
+        False,
+        True,
+    )
 
 
 def test_the_router_guide_leaves_one_device_out(site):
@@ -279,6 +317,7 @@ def test_an_allowlist_without_the_sign_of_exceptions_is_told_to_add_it(site, key
         ("'fd00:1::100/120'", True),
         ("10.1.0.5, 10.2.0.0/24", True),
         ("10.1.0.0/24", False),
+        ("10.1.0.0/25, 10.1.0.128/25", False),
         ("'fd00:1::/64'", False),
         ("10.9.0.0/28", False),  # This is a whole link, although it is small.
         ("10.8.1.0/24", True),  # This is a part of a large one.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from ipaddress import ip_network
+from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.linux import rtnetlink
@@ -51,7 +51,7 @@ def notes(documents: Iterable[Document], table: EndpointTable, policy: Policy) -
     for endpoint in held.values():
         if endpoint.short_file and not endpoint.machine:
             # On a link that the file covers whole, every address has the same policy.
-            parts = [prefix for prefix in endpoint.prefixes if _is_part_of_link(prefix, links)]
+            parts = [prefix for prefix in _joined(endpoint.prefixes) if _is_part_of_link(prefix, links)]
             advice = "add the MAC address of each machine" if endpoint.is_wide else "add its MAC address"
             yield from note(_place_of_file(endpoint, policy), parts, advice)
 
@@ -65,6 +65,12 @@ def networks_of_links() -> list[Network]:
     networks = (ip_network((each.address, each.prefix_length), strict=False) for each in own)
     # A single address, as from DHCPv6, does not tell the size of its link.
     return [network for network in networks if network.num_addresses > 1]
+
+
+def _joined(prefixes: Sequence[Network]) -> Iterator[Network]:
+    """Join neighbouring networks, such as the two halves of a link."""
+    yield from collapse_addresses(each for each in prefixes if isinstance(each, IPv4Network))
+    yield from collapse_addresses(each for each in prefixes if isinstance(each, IPv6Network))
 
 
 def _is_part_of_link(prefix: Network, links: Sequence[Network]) -> bool:
