@@ -35,6 +35,8 @@ def opened(rule: Row) -> str:
         return f"nothing: denies {','.join(rule['ports'] or ()) or 'it'}"
     if rule["kind"] == "resolve":
         return "nothing"
+    if rule["ports"] == [] and rule["sets"]:  # With `mode: sets`, the user's own rules decide what opens.
+        return f"nothing: only fills the sets {','.join(rule['sets'])}"
     ports = "every port" if rule["ports"] is None else ",".join(rule["ports"]) or "no port"
     sets = f"; sets {','.join(rule['sets'])}" if rule["sets"] else ""
     return ports + sets + (f"; also in {','.join(rule['cidrs'])}" if rule["cidrs"] else "")

@@ -61,6 +61,7 @@ def test_endpoints_are_listed_and_shown_by_key_or_name(dnsproxy, daemon):
         RULE | {"kind": "deny", "path": "spec.deny[1]", "text": "ads.test.", "ports": None, "sets": []},
         RULE,
         RULE | {"kind": "resolve", "text": "*.corp."},
+        RULE | {"path": "spec.allow[1]", "text": "b.test.", "ports": []},  # as with `mode: sets`
     ]
     daemon.says("GET /v1/endpoints/default/ci", ENDPOINT | {"rules": rules, "sets": ["a", "b"]})
     assert dnsproxy("endpoints", "list")[1].splitlines()[1].split() == [
@@ -80,7 +81,8 @@ def test_endpoints_are_listed_and_shown_by_key_or_name(dnsproxy, daemon):
             out.split()
         )
         kinds = [line.split()[0] for line in out.partition("Kind")[2].splitlines()[1:]]
-        assert kinds == ["allow", "deny", "deny", "resolve"]
+        assert kinds == ["allow", "deny", "deny", "resolve", "connect"]
+        assert "b.test. nothing: only fills the sets github /etc" in " ".join(out.split())
         assert "deny a.test. nothing: denies 443/tcp /etc" in " ".join(out.split())
         assert "deny ads.test. nothing: denies it /etc" in " ".join(out.split())
     code, _, err = dnsproxy("endpoints", "show", "none")
