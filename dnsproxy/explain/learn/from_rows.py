@@ -143,7 +143,8 @@ def _about_failing_sets(needed: Sequence[str], failing: Mapping[str, str]) -> It
         reasons = [failing.get(f"{user_set.table} {name}") for name in (user_set.name, user_set.twin)]
         if any(reasons):
             yield f"Warning: the learned names will fail until dnsproxy can fill the set {text}:"
-            yield from (f"  {reason}" for reason in reasons if reason)
+            for reason in filter(None, reasons):
+                yield from (f"  {line}" for line in reason.split("\n"))
 
 
 def _private_in_audit(rows: Sequence[RecordRow], learned: LearnedRules, settings: Config) -> str:
