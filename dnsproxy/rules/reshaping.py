@@ -57,7 +57,9 @@ def without_list(items: Sequence[Any]) -> str | None:
 def advice_on_except(policy: Mapping[str, Any], name: str) -> tuple[str, str] | None:
     """Return the key at fault and advice, if the short file `name` has `except` beside or among `clients`."""
     keys = [key for key in _EXCEPT_KEYS if key in policy]
-    excepted = [each for key in keys for each in _items(policy[key])]
+    excepted: list[object] = []
+    for key in keys:
+        excepted += _items(policy[key])
     clients = []
     for client in _as_list(policy.get("clients", [])):
         if isinstance(client, dict) and len(client) == 1 and next(iter(client)) in _EXCEPT_KEYS:
