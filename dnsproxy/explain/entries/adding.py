@@ -5,10 +5,14 @@ adds it again with `cidrs`. The new entry opens all that the first one does, and
 
     - "nas.example.com:443/TCP"                                               goes
     - {name: "nas.example.com", ports: [443/TCP], cidrs: ["192.168.1.7"]}     comes
+
+It stands in the same line, so the user's comments above and beside it still fit. An old entry that cannot go
+without the loss of a comment stays, since it does no harm.
 """
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -26,28 +30,58 @@ if TYPE_CHECKING:
     from dnsproxy.explain.entries.proposal import Proposal
     from dnsproxy.util.yaml.yamldoc import Path
 
+_comments_in = re.compile(r"(?<!\S)#([^\r\n]*)").findall
+
 
 def with_entries(text: str, document: int, allow: Path, entries: Sequence[tuple[Proposal, str]]) -> str:
     """Return a text with more entries, each with its comment. EditError if the list cannot be changed."""
-    lines = [(proposal.as_entry(), comment) for proposal, comment in entries]
-    text = yamledit.append(text, document, allow, lines)
-    for proposal, _ in entries:
-        if proposal.cidrs or "cidrs" in dict(proposal.other_fields):
-            text = _without_forerunners(text, document, allow, proposal)
+    at_the_end = []
+    for proposal, comment in entries:
+        item = proposal.as_entry(), comment
+        forerunners = _forerunners(text, document, allow, proposal)
+        if edited := _in_place_of(text, document, allow, forerunners, item):
+            text = edited
+        else:
+            at_the_end.append(item)
+    text = yamledit.append(text, document, allow, at_the_end)
     return left_out.unmarked(text, (proposal.subject for proposal, _ in entries))
 
 
-def _without_forerunners(text: str, document: int, allow: Path, proposal: Proposal) -> str:
-    items = parse(text, "")[document].value
-    for step in allow:
-        items = items[step]
-    new = check_single_entry(parse(proposal.as_entry(), "")[0])
-    for index, item in reversed(list(enumerate(items))):
-        # An entry that cannot be read by itself, or cannot be taken out, does no harm where it is.
-        with suppress(DocumentError, yamledit.EditError):
+def _forerunners(text: str, document: int, allow: Path, proposal: Proposal) -> list[int]:
+    """Return the positions of the entries that a new one makes obsolete."""
+    if not (proposal.cidrs or "cidrs" in dict(proposal.other_fields)):
+        return []
+    section = parse(text, "")[document].value
+    for step in allow[:-1]:
+        section = section[step]
+    new, positions = check_single_entry(parse(proposal.as_entry(), "")[0]), []
+    for index, item in enumerate(section.get(allow[-1]) or ()):
+        with suppress(DocumentError):  # An entry that cannot be read by itself is left alone.
             if proposal.subject in str(item) and _is_forerunner(check_single_entry(Document("", item)), new):
-                text = yamledit.remove_item(text, document, allow, index)
-    return text
+                positions.append(index)
+    return positions
+
+
+def _in_place_of(text: str, document: int, allow: Path, positions: list[int], item: tuple[str, str]) -> str:
+    """Return the text with an item in place of the first of some entries, and without the others, or ""."""
+    if not positions:
+        return ""
+    first, *others = positions
+    try:
+        edited = _checked(text, yamledit.replace_item(text, document, allow, first, item))
+    except yamledit.EditError:
+        return ""
+    for index in reversed(others):
+        with suppress(yamledit.EditError):
+            edited = _checked(text, yamledit.remove_item(edited, document, allow, index))
+    return edited
+
+
+def _checked(before: str, after: str) -> str:
+    """Return an edited text. EditError if it has lost a comment."""
+    if not all(f"#{comment.rstrip()}" in after for comment in set(_comments_in(before))):
+        raise yamledit.EditError("a comment would be lost")
+    return after
 
 
 def _is_forerunner(old: Allow, new: Allow) -> bool:

@@ -117,6 +117,26 @@ def remove_item(text: str, document: int, path: yamldoc.Path, index: int) -> str
     raise EditError(f"cannot remove from `{path[-1]}` without changing something else: edit the file")
 
 
+def replace_item(text: str, document: int, path: yamldoc.Path, index: int, item: tuple[str, str]) -> str:
+    """Return the text with another item in the place of one. Its comment is added to that of the line."""
+    new, comment = item
+    with suppress(yaml.YAMLError, DocumentError, LookupError):
+        expected, section, mapping = _section(text, document, path[:-1])
+        section[path[-1]][index] = values(new)
+        _, node = _entries(mapping, (str(path[-1]),))[0]
+        old = node.value[index]
+        if jsonevents.may_be_json(text):
+            new = json.dumps(values(new))
+        rest_of_line, *further = re.split(r"(?=[\r\n])", text[_end(old) :], maxsplit=1)
+        if isinstance(node, yaml.SequenceNode) and not node.flow_style and comment not in rest_of_line:
+            separator = "; " if "#" in rest_of_line else "  # "
+            rest_of_line = rest_of_line.rstrip() + separator + comment
+        edited = "".join((text[: old.start_mark.index], new, rest_of_line, *further))
+        if [each.value for each in yamldoc.parse(edited, "")] == expected:
+            return edited
+    raise EditError(f"cannot change an item of `{path[-1]}` without changing something else: edit the file")
+
+
 def _without_flow_item(text: str, index: int) -> str:
     """Return a list in brackets without one item and one comma."""
     # An alias would have the position of its anchor, so it is read as a word of the same length.
