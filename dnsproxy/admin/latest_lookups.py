@@ -48,7 +48,7 @@ class LatestLookupRow(Row):
 
 class _Try(NamedTuple):
     at: float
-    was_denied: bool  # Of two tries at one time the refusal counts: a name can pass, and its CNAME be denied.
+    was_denied: bool  # Of two tries at one time the refusal counts.
     name: bytes
     client: bytes = b""
 
@@ -110,7 +110,9 @@ def _row(state: State, place: Place, last: _Try) -> LatestLookupRow:
         ips=[],
         time=state.time(last.at),
     )
-    if not last.was_denied:
+    # The query for an alias of a denied name passes, and only its answer is refused. Their times cannot tell
+    # that, because a restart rounds them.
+    if not last.was_denied and not state.exchange.denied_targets.is_refused(place.view, last.name):
         row.verdict = "audited" if place.view.peek(last.name).audited else "passed"
         for record in place.cache.records_of(last.name):
             row.ips += map(addresses.to_text, record.addresses[: SHORT - len(row.ips)])

@@ -5,6 +5,7 @@ from helpers.router.home import document, native
 
 from dnsproxy.admin.latest_lookups import MOST, latest_lookups
 from dnsproxy.rules.endpoints import HOST_KEY
+from dnsproxy.wire.names import from_text
 
 ADDRESS = "93.184.216.34"
 LAN = document("Endpoint", "lan", addresses=["10.1.0.0/24"])
@@ -52,6 +53,16 @@ def test_what_only_an_audit_lets_pass_is_marked():
     ask(world, "a.test", "10.1.0.5")
     ask(world, "b.test", "10.1.0.5")
     assert listed(world, "name", "verdict") == [("b.test.", "audited"), ("a.test.", "passed")]
+
+
+def test_an_audited_alias_of_a_denied_name_is_denied():
+    selector = {"matchLabels": {"app": "lan"}}
+    audit = document("EgressPolicy", "lan", endpointSelector=selector, mode="audit", allow=[])
+    world = World(LAN + audit + document("EgressPolicy", "ads", endpointSelector=selector, deny=["ads.test"]))
+    view, alias = world.plan.places["default/lan"].view, from_text("shop.test")
+    world.state.exchange.denied_targets.judge(view, alias, view.verdict(alias), [from_text("ads.test")], 0.0)
+    ask(world, "shop.test", "10.1.0.5")
+    assert listed(world, "name", "verdict") == [("shop.test.", "denied")]
 
 
 def test_only_the_latest_of_many_are_listed():
