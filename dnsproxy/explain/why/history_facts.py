@@ -20,8 +20,10 @@ def history_facts(state: Daemon, inquiry: Inquiry) -> HistoryFacts:
     attempt, address = inquiry.attempt, inquiry.address
     has_addresses = bool(inquiry.earlier_addresses or inquiry.hosts_addresses)
     had_asked_before_attempt = attempt is not None and inquiry.name in attempt.names
+    # Sites share addresses. If the client has got this one for another name, it wanted that other site.
+    was_for_other_name = attempt is not None and bool(attempt.names) and not had_asked_before_attempt
     history = HistoryFacts(
-        tried=attempt is not None,
+        tried=attempt is not None and not was_for_other_name,
         asked=has_addresses or had_asked_before_attempt,
         showed_no_name=attempt is not None and attempt.server_name == b"",
         silent=_identifiers(inquiry.endpoint) if inquiry.is_silent else "",
