@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import click
 
 from dnsproxy.cli import options
-from dnsproxy.cli.folding import folded, message_and_fix
 from dnsproxy.cli.output import paint, show_value, table_row
+from dnsproxy.util.folding import folded, message_and_fix
 from dnsproxy.util.text import printable
 
 if TYPE_CHECKING:

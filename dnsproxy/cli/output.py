@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import json
 import os
-import re
 import sys
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -15,7 +14,7 @@ from typing import IO, TYPE_CHECKING, Any, TypeAlias
 
 import click
 
-from dnsproxy.util.text import printable
+from dnsproxy.util.text import printable, wrapped_to
 from dnsproxy.util.times import relative
 
 if TYPE_CHECKING:
@@ -178,27 +177,8 @@ def table_row(value: str, indent: int) -> str:
 
 
 def wrapped(value: str, indent: int = 0, most: float | None = None) -> str:
-    """Return a text whose lines are broken between words to fit the terminal, further parts indented.
-
-    Commands stay whole, so that they can be pasted: those in backticks, and indented lines below the first.
-    """
-    most = room() if most is None else most
-    if all(len(line) <= most for line in value.split("\n")):
-        return value
-    import textwrap
-
-    if "\n " in value:
-        indent = 0  # The rest of a sentence must not look like one of the commands below it.
-    wrapper = textwrap.TextWrapper(
-        int(most), subsequent_indent=" " * indent, break_long_words=False, break_on_hyphens=False
-    )
-
-    def fill(line: str) -> str:
-        glued = re.sub("`[^`]*`", lambda quoted: quoted[0].replace(" ", "\0"), line)
-        return wrapper.fill(glued).replace("\0", " ")
-
-    first, *others = value.split("\n")
-    return "\n".join([fill(first), *(line if line.startswith(" ") else fill(line) for line in others)])
+    """Return a text whose lines fit the terminal, or have at `most` so many characters."""
+    return wrapped_to(room() if most is None else most, value, indent)
 
 
 def paint(value: str, colour: str) -> str:

@@ -1,4 +1,4 @@
-"""Text that may not be shown or used as it is: control characters, and what template engines leave."""
+"""Text that may not be shown or used as it is: control characters, long lines, what templates leave."""
 
 from __future__ import annotations
 
@@ -17,6 +17,29 @@ def printable(value: str) -> str:
 
 def _escaped(character: str) -> str:
     return character if character.isprintable() else repr(character)[1:-1]
+
+
+def wrapped_to(most: float, value: str, indent: int = 0) -> str:
+    """Return a text whose lines are broken between words to fit a width, further parts indented.
+
+    Commands stay whole, so that they can be pasted: those in backticks, and indented lines below the first.
+    """
+    if all(len(line) <= most for line in value.split("\n")):
+        return value
+    import textwrap  # noqa: PLC0415 - most commands print only short lines
+
+    if "\n " in value:
+        indent = 0  # The rest of a sentence must not look like one of the commands below it.
+    wrapper = textwrap.TextWrapper(
+        int(most), subsequent_indent=" " * indent, break_long_words=False, break_on_hyphens=False
+    )
+
+    def fill(line: str) -> str:
+        glued = re.sub("`[^`]*`", lambda quoted: quoted[0].replace(" ", "\0"), line)
+        return wrapper.fill(glued).replace("\0", " ")
+
+    first, *others = value.split("\n")
+    return "\n".join([fill(first), *(line if line.startswith(" ") else fill(line) for line in others)])
 
 
 def placeholder(text: str) -> str | None:

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from dnsproxy.cli.folding import LONGEST_WHOLE, WIDTH, folded
+from dnsproxy.util.folding import LONGEST_WHOLE, WIDTH, folded
 
 RULE = 'insert rule inet filter output position 7 oifname "a; b" ip daddr { 192.0.2.1, 192.0.2.2 } accept'
 RICH_RULE = 'firewall-cmd --add-rich-rule=\'rule family="ipv4" source address="10.1.0.5" # a; b && c\''

@@ -20,6 +20,8 @@ from helpers.router.dashboard import (
 from helpers.router.home import document
 from helpers.router.sites import ENDPOINTS, POLICY, mac_of
 
+from dnsproxy.util.folding import folded
+
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
 SCREENS = pytest.mark.parametrize("screen", [PHONE, DESKTOP], ids=["phone", "desk"])
@@ -98,6 +100,29 @@ def test_a_new_error_is_readable_at_once_and_moves_no_row(board, screen):
     page.keyboard.press("Escape")
     assert error.evaluate(IS_READABLE)
     assert page.locator("#totals").evaluate(IS_READABLE), "the error has got room of its own"
+
+
+def test_a_long_fix_has_the_lines_that_status_prints(board, request):
+    router = board.site.router
+    router.route("default", "192.0.2.53")  # Without an uplink, the daemon does not judge these rules.
+    request.addfinalizer(lambda: router.run("ip", "route", "delete", "default"))
+    # This chain accepts the sets, but refuses nothing else.
+    accepting = "ip daddr @web4 accept; ip6 daddr @web6 accept;"
+    chain = f"chain forward {{ type filter hook forward priority 0; {accepting} }};"
+    sets = "set web4 { type ipv4_addr; }; set web6 { type ipv6_addr; };"
+    router.run("nft", f"table inet mine {{ {sets} {chain} }}")
+    rules = policy(allow=["www.open.test"], set=["4#inet#mine#web4", "6#inet#mine#web6"])
+    board.start(rules, firewall={})
+
+    def lines_of_longest_fix():
+        fixes = (finding["fix"] for finding in board.site.admin("GET", "/v1/status")["findings"])
+        lines = folded(max(fixes, key=len, default=""))
+        return lines if len(lines) > 1 else None
+
+    lines = wait_for(lines_of_longest_fix, "a long fix")
+    page = board.open()
+    assert lines in [text.splitlines()[1:] for text in page.locator("#problems li").all_inner_texts()]
+    assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["viewport"]["width"]
 
 
 def test_a_name_that_is_tried_again_is_the_latest_in_each_list(board):

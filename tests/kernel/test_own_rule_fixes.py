@@ -32,12 +32,12 @@ from helpers.router.own_rulesets import (
 )
 
 from dnsproxy import config
-from dnsproxy.cli.folding import folded
 from dnsproxy.explain.own_rules import inspection, questions, resolver
 from dnsproxy.explain.own_rules.report import Answer, Report
 from dnsproxy.linux import rtnetlink
 from dnsproxy.rules.compiled import Destination, Flow
 from dnsproxy.rules.endpoints import EndpointTable
+from dnsproxy.util.folding import folded
 
 pytestmark = pytest.mark.kernel
 
@@ -139,7 +139,7 @@ def listing():
 
 def as_printed(fix):
     """Return what `status` prints for the shell, and below that for the user's file."""
-    with patch("dnsproxy.cli.folding.LONGEST_WHOLE", 0):  # A short fix then tests the breaks too.
+    with patch("dnsproxy.util.folding.LONGEST_WHOLE", 0):  # A short fix then tests the breaks too.
         lines = folded(fix)
     assert max(map(len, lines)) <= 200, lines
     for_shell, _, for_file = "\n".join(" " * 14 + line if line else "" for line in lines).partition("\n\n")

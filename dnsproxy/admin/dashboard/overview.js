@@ -12,12 +12,17 @@ function showState({word, meaning, tone = ""}, findings = []) {
   setProse($("meaning"), meaning.replace(/^[a-z](?!\w*\.\w)/, letter => letter.toUpperCase()));
   // The headline already tells of the firewall.
   const shown = findings.filter(({severity, subject}) => severity !== "note" && subject !== "firewall");
-  show("problems", shown.map(({severity, message, fix}) => ({
-    key: message, text: message.includes(fix) ? message : `${message}. Fix: ${fix}`, data: {severity},
-  })));
+  show("problems", shown.map(each => ({key: each.message, text: problemText(each), data: {severity: each.severity}})));
   if ($("state").textContent !== formerText) floatStateIfCutOff();
   $("icon").href = `data:image/svg+xml,${encodeURIComponent(ICON.replace("tone", getComputedStyle($("dot")).backgroundColor))}`;
   document.title = `${word} · dnsproxy`;
+}
+
+// A message may have its fix already. A long command stands below it, in the lines that `dnsproxy status` prints.
+function problemText({message, fix, lines}) {
+  if (lines?.length && message.endsWith(fix)) return [message.slice(0, -fix.length).trimEnd(), ...lines].join("\n");
+  if (message.includes(fix)) return message;
+  return lines?.length ? [`${message}. Fix:`, ...lines].join("\n") : `${message}. Fix: ${fix}`;
 }
 
 function setText(element, text) {

@@ -39,7 +39,7 @@ function receive({events, status, lists, past, refused}) {
     // The daemon converts this time from its monotonic clock for each request, so it varies a little.
     const reported = Date.parse(status.reload.at);
     if (Math.abs(reported - reloadedAt) > 500) reloadedAt = reported;
-    showState(status.headline, status.findings);
+    showState(status.headline, status.findings.map((each, at) => ({...each, lines: status["fix-lines"][at]})));
     showUpstreams(status);
     sample(status);
   }

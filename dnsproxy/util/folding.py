@@ -24,7 +24,7 @@ import re
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.cli.output import wrapped
+from dnsproxy.util.text import wrapped_to
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -48,6 +48,19 @@ def folded(fix: str) -> list[str]:
     return list(chain.from_iterable(map(_lines_of, fix.split("\n"))))
 
 
+def command_lines(fix: str) -> list[str]:
+    """Return the lines of a long command, or none. A browser wraps an instruction by itself."""
+    commands = _split_outside_quotes(fix, _COMMENT)[0]
+    lines = folded(fix)
+    return [] if _is_instruction(commands) or lines == fix.split("\n") else lines
+
+
+def advice_lines(advice: str) -> list[str]:
+    """Return the lines of a long advice of `why`, or none."""
+    # Only the commands for the user's rules get very long. An entry for a policy has to stay one line.
+    return command_lines(advice) if advice.startswith("nft ") else []
+
+
 def message_and_fix(finding: Finding) -> tuple[str, str]:
     """Return what to print of a finding. A message may have its fix already, which is then not repeated."""
     message, fix = finding.message, finding.fix
@@ -62,13 +75,13 @@ def _lines_of(step: str) -> Iterator[str]:
         return
     commands, *comments = _split_outside_quotes(step, _COMMENT)
     if _is_instruction(commands):
-        yield from wrapped(commands, most=WIDTH).split("\n")
+        yield from wrapped_to(WIDTH, commands).split("\n")
     elif commands:
         for command in _split_outside_quotes(commands, _END_OF_COMMAND):
             yield from _lines_of_command(command)
     for comment in comments:
         words, *chains = _CHAINS.split(comment, maxsplit=1)
-        yield from (f"# {line}" for line in wrapped(words, most=WIDTH - 2).split("\n"))
+        yield from (f"# {line}" for line in wrapped_to(WIDTH - 2, words).split("\n"))
         for head, rules in _CHAIN.findall("".join(chains)):
             yield from ("", head, *(f"    {rule}" for rule in rules.split("; ")), "}")
 
