@@ -32,7 +32,6 @@ async def test_a_grant_with_its_end():
     assert await allowed() == {
         "number": 1, "endpoint-id": CI, "name": "api.example.net", "port": 443,
         "until": "2001-09-09T02:13:20.000000Z", "seconds": 600.0, "by": "root", "notes": [],
-        "cautions": [],
     }  # fmt: skip
 
 
@@ -49,15 +48,18 @@ async def test_a_grant_with_its_end():
             {"name": "www.example.com"},
             "EgressPolicy default/ci already allows it: spec.allow[0]",
         ),
-        (
-            {"governs": False},
-            "they have to accept the sets ep.default.ci.port4 and port6. These have no time",
-        ),
     ],
 )
 async def test_a_grant_that_changes_less_than_expected_says_so(given, note):
     (found,) = (await allowed(**given))["notes"]
     assert note in found
+
+
+async def test_under_own_rules_a_grant_says_what_they_need_and_when_it_cannot_end():
+    assert (await allowed(governs=False))["notes"] == [
+        "your firewall rules have to accept the sets ep.default.ci.port4 and port6",
+        "it cannot end while dnsproxy is stopped",
+    ]
 
 
 async def test_a_grant_for_another_port_or_for_all_endpoints_has_no_such_note():

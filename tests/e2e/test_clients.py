@@ -259,9 +259,8 @@ def test_a_new_name_enters_the_set_that_a_file_shares_with_the_host(router, tv, 
     assert not router.connects(tv, 4, B)
 
     words = {"grant": ["allow", B, "-e"], "save": ["allow", B, "--save", "-e"], "learn": ["learn", "--apply"]}
-    assert "shared with default/host" in router.run(
-        *words[command], "all" if command == "learn" else "10.1.0.5"
-    )
+    sharing = "let default/host connect there too" if command == "grant" else "shared with default/host"
+    assert sharing in router.run(*words[command], "all" if command == "learn" else "10.1.0.5")
     assert names_of(router, tv) == [A, B]
     if command != "learn":
         assert not router.answers("host", 4, B)

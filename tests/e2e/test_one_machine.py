@@ -98,7 +98,7 @@ def test_a_grant_is_for_one_machine_in_both_versions_and_its_end_cuts_nothing_el
         return client, accepted[0]
 
     lasting = connect(A)
-    assert f"{B} for 10.1.0.5 note: it holds for this machine alone" in router.run("allow", B, "-e", typed)
+    assert f"{B} for 10.1.0.5" in router.run("allow", B, "-e", typed)
     assert who_gets(router, B) == ["tv"]
     assert router.connects(PC, 4, B) == has_own_rules  # Those rules have one set for both.
     router.restart()
@@ -123,7 +123,7 @@ def test_one_machine_of_a_restricted_network_is_audited_and_learned(router, has_
     assert "Run `dnsproxy audit 10.1.0.5" in router.run("learn", TV.address())
 
     output = router.run("audit", TV.address())
-    assert ("these sets are shared with default/lan" in output) == has_own_rules
+    assert ("let default/lan connect there too" in output) == has_own_rules
     assert who_gets(router, B) == ["tv"]
     assert router.is_enforcing()
     router.run("grants", "revoke", "1")
@@ -197,7 +197,7 @@ def test_rules_that_read_only_the_sets_of_an_endpoint_keep_its_machines_together
 def test_a_grant_says_so_if_it_holds_in_only_one_version(router):
     router.place(peer := Machine("peer", TUNNEL, 2, None))
     router.edit({"vpn.yaml": short("10.3.0.0/24", "fd00:3::/64", allow=[A])})
-    assert "its IPv6 addresses stay with default/vpn" in router.run("allow", B, "-e", peer.address())
+    assert "it does not hold for IPv6" in router.run("allow", B, "-e", peer.address())
     assert (router.resolves(peer, 4, B), router.resolves(peer, 6, B)) == (True, False)
 
 

@@ -175,7 +175,7 @@ def test_no_command_advises_our_firewall_beside_the_users_rules(site):
     change_policy(site, policy + "  - 198.51.100.40:80\n")
     for words, advice in (
         (["check"], "in your own firewall rules"),
-        (["audit", "10.1.0.5"], "the addresses go into"),
+        (["audit", "10.1.0.5"], "your firewall rules decide the ports"),
         (["allow", "other.example.com:443/TLS", "-e", "10.1.0.5"], "without /TLS"),
     ):
         done = command(site, *words)

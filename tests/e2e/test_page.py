@@ -361,7 +361,7 @@ def test_a_client_of_a_wide_endpoint_gets_its_own_and_charts_have_a_past(gateway
         assert ask(gateway.client, "www.shut.test") == [OTHER]
 
         full_disk = {
-            "json": {"name": "x", "cautions": []},
+            "json": {"name": "x", "notes": []},
             "headers": {"Dnsproxy-Warning": "in force, not stored"},
         }
         page.route(re.compile(r"/v1/grants\?"), lambda route: route.fulfill(**full_disk))

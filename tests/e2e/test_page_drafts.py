@@ -80,6 +80,7 @@ def test_an_audited_alias_of_a_denied_name_is_denied_everywhere_also_after_a_res
     board.site.start()
     page = board.open(DESKTOP)
     assert board.row("refused", ALIAS).get_by_role("button").all_text_contents() == ["Why?"]
+    assert board.row("passing", ALIAS).locator(".note").all_text_contents() == ["refused"]
     page.locator("#audited li").filter(has_not_text="other").get_by_role("button", name="Review").click()
     board.row("review", "www.shut.test").wait_for()
     assert board.row("review", ALIAS).count() == 0
@@ -139,6 +140,18 @@ def test_a_rule_can_have_several_ports_or_every_port(board):
     assert board.who_reaches("grant.shut.test", 8883) == ["other"]
     command(board, "allow", "saved.open.test:80,8883", "-e", "other", "--save")
     assert board.saved("allowed") == ["saved.open.test:80", "saved.open.test:8883"]
+
+
+def test_a_refused_connection_to_another_site_at_the_address_is_no_failure_of_a_new_rule(board):
+    board.start(policy(allow=["www.shut.test:443"]))
+    board.open(DESKTOP)
+    assert not board.reaches("www.shut.test", 8883)
+    board.row("refused", "www.shut.test:8883").wait_for()
+    make_rule(board, "new.shut.test")
+    type_ports(board, "8883", "Let client, other reach new.shut.test:8883/TCP")
+    board.act("Save")
+    board.page.locator("#notice").get_by_text("new.shut.test").wait_for()
+    assert notice(board).startswith("Saved: client, other may reach new.shut.test:8883/TCP.")
 
 
 def test_a_rule_for_a_service_name_takes_one_save_and_says_what_it_does(board):
@@ -209,7 +222,7 @@ def test_notices_and_drafts_name_the_device_and_the_port(board):
         assert notice(board) == f"kitchen may reach {granted} for ten minutes."
 
 
-def test_a_grant_under_own_sets_says_only_who_else_gets_it(board):
+def test_a_grant_under_own_sets_says_only_what_a_user_would_not_expect(board):
     sets = "set shared { type ipv4_addr; }; set shared_ports { type ipv4_addr . inet_proto . inet_service; };"
     board.site.router.run("nft", f"table inet mine {{ {sets} }}")
     board.start(f"{NETWORK}set: '4#inet#mine#shared'\n", "", sets={"with_ports": ["4#inet#mine#shared"]})
@@ -221,7 +234,34 @@ def test_a_grant_under_own_sets_says_only_who_else_gets_it(board):
     assert notice(board).splitlines() == [
         "kitchen may reach www.open.test:8883 for ten minutes.",
         "Your firewall rules then let policy connect there too.",
+        "It cannot end while dnsproxy is stopped.",
     ]
+    assert command(board, "allow", "www.open.test:80", "-e", "10.1.0.5").splitlines()[1:] == [
+        "note: your firewall rules then let default/policy connect there too",
+        "note: it cannot end while dnsproxy is stopped",
+    ]
+
+
+@pytest.mark.parametrize("has_twin", [True, False])
+def test_a_rule_under_own_sets_has_ports_only_if_they_count(board, has_twin):
+    sets = "set web { type ipv4_addr; }; set web_ports { type ipv4_addr . inet_proto . inet_service; };"
+    by_port = "ip daddr . meta l4proto . th dport @web_ports"
+    rules = f"ct state established accept; ip daddr @web accept; {by_port} accept; reject;"
+    chain = f"chain forward {{ type filter hook forward priority 0; {rules} }};"
+    board.site.router.run("nft", f"table inet mine {{ {sets} {chain} }}")
+    twins = {"with_ports": ["4#inet#mine#web"] if has_twin else []}
+    board.start("clients: [10.1.0.5]\nallow: []\nset: '4#inet#mine#web'\n", "", sets=twins, firewall={})
+    page = board.open(DESKTOP)
+    make_rule(board, "new.shut.test")
+    assert page.locator("#answer").text_content().endswith("reach new.shut.test on every port")
+    assert page.locator("#port").is_visible() == has_twin
+    if has_twin:
+        assert "guess" not in page.locator("#porting").inner_text()
+        page.locator("#port").fill("443")
+    board.act_and_close("Save")
+    assert (board.reaches("new.shut.test"), board.reaches("new.shut.test", 8883)) == (True, not has_twin)
+    draft = board.site.admin("GET", "/v1/policy/draft?endpoint=10.1.0.5&target=more.shut.test:443")
+    assert draft["note"] == ("" if has_twin else "Your firewall rules decide the ports.")
 
 
 def test_a_device_that_gets_its_own_endpoint_is_listed_only_under_that(board):

@@ -57,4 +57,4 @@ def test_a_grant_asks_for_no_rule_and_no_setting_that_the_sidecar_does_not_need(
     assert "allow the name without /TLS" in allow("denied.example.com:443/TLS")
     for entry in "denied.example.com:443", "denied.example.com":
         said = allow(entry)
-        assert ("stay in your sets" in said, "have to accept" in said) == (True, False), said
+        assert ("while dnsproxy is stopped" in said, "have to accept" in said) == (True, False), said

@@ -125,14 +125,14 @@ async function allow(row) {
     throw error;
   });
   const made = await answer.json(), granted = made.port ? `reach ${grantName(made)}` : reachText({subject: made.name, ports: null});
-  tell([`${calledBy(endpoint)} may ${granted} for ten minutes.`, ...made.cautions.map(asSentence), ...warnings(answer)].join("\n"));
+  tell([`${calledBy(endpoint)} may ${granted} for ten minutes.`, ...made.notes.map(asSentence), ...warnings(answer)].join("\n"));
   share(await getLists());
 }
 
 async function audit(endpoint) {
   const answer = await ask("POST", "/v1/audits", {endpoint, seconds: AUDIT}), name = calledBy(endpoint);
   const next = "Use it now, and then click Review to add what was missing.";
-  const notes = (await answer.json()).audits.flatMap(each => each.cautions).map(asSentence);
+  const notes = (await answer.json()).audits.flatMap(each => each.notes).map(asSentence);
   tell([`For 30 minutes, the traffic of ${name} passes and is recorded.`, next, ...notes, ...warnings(answer)].join("\n"));
   share(await getLists());
 }
@@ -184,7 +184,8 @@ async function explain(refusal) {
 }
 
 function showWhy(asked, found) {
-  return openDialog({about: `${short(asked.endpoint)} → ${plain(asked.target)}`, ...found, ...nextStep(asked, found)});
+  const advice = found["advice-lines"]?.join("\n") ?? found.advice;
+  return openDialog({about: `${short(asked.endpoint)} → ${plain(asked.target)}`, ...found, advice, ...nextStep(asked, found)});
 }
 
 // The parts of the dialog that let the user follow the advice of `why`.
@@ -252,9 +253,11 @@ async function draftFor(asked, isWanted) {
     return isWanted() && showWhy(asked, found);
   }
   if (!isWanted()) return false;
-  $("port").value = "443";
+  const isGuess = made["guessed-port"];
+  $("port").value = isGuess ? "443" : "";
+  $("guess").hidden = !isGuess;
   redraftOnInput($("port"), () => correctPort(asked));
-  offerRule(asked, made, {view: made["guessed-port"] ? "porting" : ""});
+  offerRule(asked, made, {view: isGuess || made["takes-ports"] ? "porting" : ""});
   return true;  // the dialog stays open
 }
 
