@@ -39,7 +39,8 @@ def wrapped_to(most: float, value: str, indent: int = 0) -> str:
         return wrapper.fill(glued).replace("\0", " ")
 
     first, *others = value.split("\n")
-    return "\n".join([fill(first), *(line if line.startswith(" ") else fill(line) for line in others)])
+    further = [line if line.startswith(" ") else fill(line) for line in others]
+    return "\n".join([fill(first), *further])
 
 
 def placeholder(text: str) -> str | None:

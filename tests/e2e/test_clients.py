@@ -259,7 +259,7 @@ def test_a_new_name_enters_the_set_that_a_file_shares_with_the_host(router, tv, 
     assert not router.connects(tv, 4, B)
 
     words = {"grant": ["allow", B, "-e"], "save": ["allow", B, "--save", "-e"], "learn": ["learn", "--apply"]}
-    sharing = "let default/host connect there too" if command == "grant" else "shared with default/host"
+    sharing = "rules then let default/host" if command == "grant" else "shared with default/host"
     assert sharing in router.run(*words[command], "all" if command == "learn" else "10.1.0.5")
     assert names_of(router, tv) == [A, B]
     if command != "learn":
