@@ -49,6 +49,11 @@ COMMANDS = (
     "allow more.test --save -e e0",
     "allow soon.test -e e0",
     "audit e2",
+    "allow mine.test -e 10.0.1.5",
+    "allow own.test --save -e 10.0.1.6",
+    "audit 10.0.1.8",
+    "why other.test -e 10.0.1.5",
+    "cache list -e 10.0.1.5",
     "grants list",
     "grants revoke 1",
     "learn AUDITED",
@@ -106,6 +111,8 @@ ROUTES = (
     "DELETE /v1/endpoints/default/guest/files?version=VERSION",
     "POST /v1/grants?name=later.test&endpoint=e0&seconds=600",
     "POST /v1/audits?endpoint=e3&seconds=600",
+    "POST /v1/grants?name=mine.test&endpoint=10.0.1.9&seconds=600",
+    "GET /v1/seen?endpoint=10.0.1.9",
     "DELETE /v1/grants/2",
     f"GET {DOMAIN}",
     f"POST {DOMAIN}/force",
@@ -120,6 +127,18 @@ async def main():
     async with dnsproxy.serve("config.yaml") as proxy:
         await proxy.set_endpoints([dnsproxy.Endpoint("job", addresses=["10.0.200.9"])])
         await proxy.reload()
+asyncio.run(main())
+""",
+    "serve, set_policies, enforcing 100 times": """
+import json
+from pathlib import Path
+
+async def main():
+    settings = json.loads(Path("config.yaml").read_text())
+    settings["policy"] = {"private": settings["policy"]["private"]}
+    async with dnsproxy.serve(settings, policies=dnsproxy.Policies.from_files("policy")) as proxy:
+        await proxy.set_policies(dnsproxy.Policies.from_files("policy"))
+        assert len({proxy.enforcing for _ in range(100)}) == 1
 asyncio.run(main())
 """,
 }
