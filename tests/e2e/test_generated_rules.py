@@ -323,6 +323,28 @@ def test_a_single_machine_that_is_open_over_ipv6_fails_status(site, listed, advi
 
 
 @pytest.mark.parametrize(
+    ("more", "rule", "is_open"),
+    [
+        ((), "ip6 saddr fd00:2::/64 reject", True),
+        (("fd00:1::6",), "ip6 saddr fd00:1::6 reject", True),
+        ((), f"ip6 saddr {IPV6} reject", False),
+    ],
+    ids=["a rule for another link", "another address is listed", "a rule for its address"],
+)
+def test_the_ipv6_address_that_a_listed_machine_uses_is_tried(site, more, rule, is_open):
+    trial = Trial(site, Setup(only_ipv4(rule), (FIRST, SECOND, BYSTANDER, *more), (FIRST,)))
+    assert passes_over_ipv6(site, STRANGER[6]) == is_open
+    assert (OPEN in trial.findings()) == is_open
+
+
+@pytest.mark.parametrize(("rule", "codes"), [("counter", [OPEN]), ("iif client reject", [])])
+def test_a_file_for_everybody_is_judged_on_the_links_from_which_clients_have_asked(site, rule, codes):
+    trial = Trial(site, Setup(forward(f"{REPLIES}; {SETS}; {rule}", "accept"), ("0.0.0.0/0",), (FIRST,)))
+    assert list(trial.findings()) == codes
+    assert ("restrict default/client" in headline(site)) == (not codes)
+
+
+@pytest.mark.parametrize(
     ("route", "rule"),
     [("default from fd00:1::/48", "priority 9 to fd00:9::"), ("default table 101", "iif client table 101")],
     ids=["by source", "by interface"],

@@ -6,8 +6,9 @@ and fd00:88::/64, that machine can leave over IPv6, where rules about its IPv4 a
 What we know of such a packet depends on how much of the link is listed:
 
 - If all machines of the link are listed, any address of the other network will do as its source.
-- Otherwise the source is unknown, since the rules may refuse just the right addresses. The MAC address is
-  known if the file lists the machine singly, and the kernel has a neighbour entry for it.
+- Otherwise the rules may refuse just the right addresses. If the file lists the machine singly, the neighbour
+  table may have its MAC address, and the other addresses that it uses with that. Those are tried first. Then
+  comes a packet without a known source, which passes for certain only if no rule looks at its source.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from dnsproxy.explain.own_rules.whole_links import is_within
 from dnsproxy.explain.why.surroundings import forwarding_off
 from dnsproxy.linux import interfaces, routes, rtnetlink
 from dnsproxy.rules.compiled import version_of
+from dnsproxy.wire.addresses import inside
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -71,8 +73,7 @@ class LinkNetworks:
         lists_both = any(route.network.overlaps(prefix) for route, prefix in product(other_version, listed))
         # A file that lists both versions on this link has said which addresses its machines have. But a
         # machine takes an IPv6 address from each prefix, so a whole link has to be closed in all of them.
-        if lists_both and not (version == 6 and is_whole_link):
-            return
+        may_have_any = not lists_both or (version == 6 and is_whole_link)
         macs = self._macs_of(endpoint, packet.version)
         model = packet._replace(mac=macs.get(packet.source, b""))
         own_route = max(around_source, key=lambda route: route.network.prefixlen)
@@ -82,11 +83,19 @@ class LinkNetworks:
             is_reachable = (route.gateway is None) == (own_route.gateway is None)
             if not is_reachable or is_within(route.network, listed):
                 continue
-            strangers = _strangers_from(route.network, model, targets)
-            if not is_whole_link:
-                strangers = [stranger._replace(source=b"") for stranger in strangers]
-            if strangers:
+            in_use = self._unlisted_addresses(model.mac, route.network, endpoint)
+            trials = [_strangers_from(address, model, targets) for address in in_use]
+            if may_have_any:
+                from_any = _strangers_from(inner_addresses(route.network)[0], model, targets)
+                trials.append(from_any if is_whole_link else [each._replace(source=b"") for each in from_any])
+            for strangers in filter(None, trials):
                 yield UnlistedNetwork(route.network, strangers, is_whole_link, macs)
+
+    def _unlisted_addresses(self, mac: bytes, network: Network, endpoint: Endpoint) -> Iterator[bytes]:
+        """Yield the addresses that a machine uses in a network, and that its endpoint lacks."""
+        for address in sorted(self._addresses_with[mac, network.version]):
+            if ip_address(address) in network and not inside(address, endpoint.prefixes):
+                yield address
 
     def _routes_of(self, interface: str) -> list[InsideRoute]:
         if interface not in self._routes:
@@ -119,14 +128,13 @@ class LinkNetworks:
         return found
 
 
-def _strangers_from(network: Network, model: Packet, targets: Sequence[bytes]) -> list[Packet]:
-    """Return the packets from a network to some targets, if this host would route them away."""
-    source, *_ = inner_addresses(network)
+def _strangers_from(source: bytes, model: Packet, targets: Sequence[bytes]) -> list[Packet]:
+    """Return the packets from an address to some targets, if this host would route them away."""
     strangers = []
     for target in targets:
         # The route may depend on the source, as it does for a delegated prefix on OpenWrt.
         outgoing = interfaces.towards(target, source=source, incoming=model.incoming)
         if outgoing not in ("", model.incoming):
-            stranger = model._replace(version=network.version, source=source, target=target)
+            stranger = model._replace(version=version_of(source), source=source, target=target)
             strangers.append(stranger._replace(outgoing=outgoing, port=ANY_PORTS[0]))
     return strangers

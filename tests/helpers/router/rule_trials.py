@@ -265,7 +265,7 @@ class Trial:
             for finding in found.values():
                 if _BY_MAC not in finding["fix"]:
                     self.site.router.run("sh", "-ec", finding["fix"])
-            assert rules <= self._rules()
+            assert not rules - self._rules()
             assert all(" accept # handle" in rule for rule in self._rules() - rules)
             found, after = self.compare()
             self._assert_harmless(before, after)
