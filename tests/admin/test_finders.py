@@ -251,6 +251,8 @@ def test_the_judgement_of_the_users_own_rules(judgement, rules, expected):
     world.state.survey.rules = rules
     world.state.survey.own_rules = Report({CI: Judgement(CI, **judgement)})
     assert found(world) == expected
+    world.state.files.has_socket_unit = True  # Then `listen` says nothing of where the proxy can be asked.
+    assert found(world) == [each for each in expected if "no-listener" not in each]
 
 
 @pytest.mark.parametrize(

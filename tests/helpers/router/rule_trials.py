@@ -311,8 +311,10 @@ class Trial:
             )
 
     def _rules(self):
+        """Return the user's rules. The daemon changes its own tables at any time, as when it ends a flow."""
         listing = self.site.router.run("nft", "--handle", "--stateless", "list", "ruleset").stdout
-        return {line for line in listing.splitlines() if "# handle" in line}
+        of_user = re.sub(r"(?ms)^table inet dnsproxy\b.*?^}", "", listing)
+        return {line for line in of_user.splitlines() if "# handle" in line}
 
 
 def _declaration(version, family, table, name):
