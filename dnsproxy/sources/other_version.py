@@ -21,12 +21,12 @@ from collections import defaultdict
 from dataclasses import replace
 from functools import cache
 from ipaddress import ip_network
-from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from dnsproxy.rules.clients import enclosing, narrowest, prefix_lengths
+from dnsproxy.rules.clients import enclosing, prefix_lengths
 from dnsproxy.rules.compiled import version_of
 from dnsproxy.rules.endpoints import EndpointTable
+from dnsproxy.rules.successions import owner_of_network
 from dnsproxy.rules.whereabouts import prefixes_of
 from dnsproxy.sources.version_gaps import GapFinder, allows_more
 
@@ -89,8 +89,7 @@ class Exposure:
         self.endpoints = set(filter(self._is_exposed, machines))
 
         self._covering: dict[Network, Endpoint] = {}  # the endpoint that gets each IPv6 prefix of a link
-        lengths = prefix_lengths(chain.from_iterable(each.prefixes for each in table.endpoints))
-        covered_links = [link for link in links if self._cover(link, lengths)]
+        covered_links = [link for link in links if self._cover(link)]
         # The other endpoints on these links must not lose their IPv6 there, even if they are free.
         self._on_covered_links = _on_links(machines, covered_links)
         self.endpoints |= self._on_covered_links
@@ -124,23 +123,14 @@ class Exposure:
                 self._only_singled_out.add(endpoint)
             self.endpoints.add(endpoint)
 
-    def _cover(self, link: Link, lengths: Sequence[int]) -> bool:
-        """Give a link's IPv6 networks to the exposed endpoint with all of its IPv4; False if it gets none.
-
-        `lengths` are those of all prefixes in the table.
-        """
-        claims = self._table.claims
-
-        def owner_of(network: Network) -> Endpoint | None:
-            claim = narrowest(network, claims, lengths)
-            return None if claim is None else claims[claim]
-
-        owner = owner_of(link.ipv4) if link.ipv4 else None
+    def _cover(self, link: Link) -> bool:
+        """Give a link's IPv6 networks to the exposed endpoint with all of its IPv4; False if it gets none."""
+        owner = owner_of_network(self._table, link.ipv4) if link.ipv4 else None
         if owner is None or owner not in self.endpoints:
             return False
         is_covered = False
         for prefix in link.ipv6:
-            wider = None if prefix in claims else owner_of(prefix)
+            wider = None if prefix in self._table.claims else owner_of_network(self._table, prefix)
             if wider and wider is not owner and _gives_way(self._rules_of(wider), self._rules_of(owner)):
                 self._covering[prefix] = owner
                 is_covered = True
