@@ -116,6 +116,17 @@ def arrive(router, number):
     router.see(mac_of(number), link_of(number), address_of(number))
 
 
+@pytest.mark.parametrize("has_endpoint", [True, False])
+def test_only_an_endpoint_keeps_the_unseen_link_of_a_laptop_with_the_other_one(tmp_path, has_endpoint):
+    def listing(macs):
+        return one_file(macs[:2]) | (one_endpoint(macs[:2]) if has_endpoint else {})
+
+    with site(tmp_path / "site", 2, listing) as router:
+        laptop = router.endpoint_at(address_of(0))
+    sets = neighbour_sets([laptop], {ip_address(address_of(0)).packed: packed(mac_of(0))})
+    assert may_ask_from(sets, 1, owner=0) == has_endpoint
+
+
 @pytest.mark.parametrize("listing", LISTINGS)
 def test_an_arrival_takes_at_most_twice_the_steps_at_twice_the_links_and_machines(tmp_path, listing):
     steps = []
