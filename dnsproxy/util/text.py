@@ -39,8 +39,11 @@ def wrapped_to(most: float, value: str, indent: int = 0) -> str:
         return wrapper.fill(glued).replace("\0", " ")
 
     first, *others = value.split("\n")
-    further = [line if line.startswith(" ") else fill(line) for line in others]
-    return "\n".join([fill(first), *further])
+    lines = [fill(first)]
+    for line in others:
+        is_command = line.startswith(" ")  # It has to stay in one line, so that it can be pasted.
+        lines.append(line if is_command else fill(line))
+    return "\n".join(lines)
 
 
 def placeholder(text: str) -> str | None:

@@ -87,7 +87,9 @@ class LinkNetworks:
             trials = [_strangers_from(address, model, targets) for address in in_use]
             if may_have_any:
                 from_any = _strangers_from(inner_addresses(route.network)[0], model, targets)
-                trials.append(from_any if is_whole_link else [each._replace(source=b"") for each in from_any])
+                if not is_whole_link:  # That address has chosen the route, but may be another machine's.
+                    from_any = [stranger._replace(source=b"") for stranger in from_any]
+                trials.append(from_any)
             for strangers in filter(None, trials):
                 yield UnlistedNetwork(route.network, strangers, is_whole_link, macs)
 
