@@ -20,9 +20,6 @@ if TYPE_CHECKING:
 INTERVAL: Final = 1.0  # seconds between two looks while nothing changes
 SETTLE: Final = 0.8  # seconds between two looks that have to agree
 BRIEF: Final = 0.05  # takes the place of one of them where somebody waits for the change
-# A look comes this part of an interval after the other chores. Its thread releases the GIL for each file, and
-# beside them, each file would wake another thread.
-OFF_BEAT: Final = 0.1
 # Looks at many files become rarer. A pause lasts this many times as long as a look, at least.
 QUIET_PAUSE, SETTLING_PAUSE = 100, 10
 RETRY_SECONDS: Final = 10.0  # before files are read again after an error such as EIO
@@ -58,7 +55,7 @@ class FileWatcher:
         known = self._last_read = since
         cost = 0.0
         while True:
-            pause = BRIEF if self._is_awaited() else until_beat(INTERVAL) + OFF_BEAT * INTERVAL
+            pause = BRIEF if self._is_awaited() else until_beat(INTERVAL)
             await asyncio.sleep(max(pause, QUIET_PAUSE * cost))
             if self._read_since_last_look not in (None, known):
                 # The caller may have read a file that came and went between two looks, so any state is news.
