@@ -135,7 +135,7 @@ class TwoLinks(Home):
                 self.listener.accept()[0].close()
         try:
             self.namespace_of(machine).call(connect)
-        except ConnectionRefusedError:
+        except (ConnectionRefusedError, ConnectionResetError):  # Rules may change during the handshake.
             return False
         return True
 
