@@ -195,7 +195,8 @@ def test_advice_fills_the_sets(site, policy):
 
     site.admin("POST", "/v1/policy/draft?endpoint=host&target=page.example.com&advised=true")
     assert works(site, "page")
-    assert SET in run(site, proposed(why(site, "brief.example.com"), "grant"))
+    granted = run(site, proposed(why(site, "brief.example.com"), "grant"))
+    assert "your firewall rules decide the ports" in granted
     assert works(site, "brief")
 
 

@@ -86,7 +86,8 @@ def test_why_knows_the_ports_and_guesses_none(host):
     for way in ("--for", "1h"), ("--save",):
         code, said = host.dnsproxy("allow", "one.example.com:22", "-e", "host", *way)
         assert code == 0
-        assert "for only the given ports" in said
+        assert "decide the ports" not in said
+    assert "for only the given ports" in said  # Only a saved entry is explained at length.
     assert "accept it on port 22/tcp" in host.dnsproxy("why", "one.example.com:22")[1]
 
 
