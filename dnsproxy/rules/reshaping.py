@@ -75,9 +75,8 @@ def advice_on_except(policy: Mapping[str, Any], name: str) -> tuple[str, str] | 
         return keys[0], _long_form(name, clients, machines, rules)
     are_names = excepted and not machines and all(isinstance(each, str) and "." in each for each in excepted)
     if not are_names:
-        return keys[
-            0
-        ], f"this key is not valid here: remove it. To leave a machine out of a network, {_GUIDE}"
+        advice = f"this key is not valid here: remove it. To leave a machine out of a network, {_GUIDE}"
+        return keys[0], advice
     return keys[0], (
         "this key is not valid here. To take names out of a list, write its entry as "
         f"{{file: NAME, except: {_as_text(excepted)}}}. For machines, {_GUIDE}"
