@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import cycle
+
 import pytest
 from helpers.commands.admin_world import CI, POLICY, WEB, World, rows
 from helpers.router.home import document, native
@@ -104,6 +106,27 @@ async def test_the_latest_refusals_of_all_endpoints_are_ordered_by_their_last_tr
     found = await latest_refusals(world.state, "")
     listed = [getattr(row, "name", None) or row.port for row in found.latest]
     assert listed == ["again.test.", 22, 8883, "once.test."]
+
+
+async def test_refusals_keep_their_order_although_the_two_clocks_are_never_read_at_once():
+    world = World()
+    asked = [f"n{number}.test." for number in range(20)]
+    for name in asked:
+        world.now += 0.001
+        world.ask(name)
+    delays = cycle([0, 0.004, 0.0007, 0.02])
+    world.state.wall = lambda: world.wall() - next(delays)
+    found = await latest_refusals(world.state, "")
+    assert [row.name for row in found.latest] == asked[::-1]
+
+
+@pytest.mark.parametrize(("step", "shown"), [(3600, "T03:03:20."), (-1, "T02:03:19.")])
+def test_the_times_follow_a_clock_that_was_set(step, shown):
+    world = World()
+    world.ask("evil.example.org")
+    assert "T02:03:20." in rows(seen(world.state, CI))[0]["last-time"]
+    world.state.wall = lambda: world.wall() + step
+    assert shown in rows(seen(world.state, CI))[0]["last-time"]
 
 
 @pytest.mark.parametrize("listed", [["10.1.0.0/24"], ["10.1.0.5"]], ids=["network", "own endpoint"])
