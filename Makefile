@@ -45,7 +45,7 @@ test-kernel: $(VENV)/.dev ## the tests with real nftables that test and test-exh
 	$(PYTEST) -m "kernel and not smoke"
 
 # The code that these folders test uses no file, socket or process, so it is the same for every user.
-PURE := $(addprefix tests/,cache firewall flow namemanager rules wire) $(filter-out %/transport,$(wildcard tests/proxy/*))
+PURE := $(addprefix tests/,cache firewall flow namemanager rules sources/documents wire) $(filter-out %/transport,$(wildcard tests/proxy/*))
 test-user: $(VENV)/.dev ## as root: the main tests as an ordinary user, in a private copy of the checkout
 	@tools/parts test
 	tools/beside-resolver tools/as-nobody $(PYTEST) $(MAIN_TESTS) $(PURE:%=--ignore=%)

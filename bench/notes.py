@@ -25,8 +25,8 @@ from dnsproxy.namemanager.elements import Element, endpoint_set, key_suffix
 from dnsproxy.namemanager.tracker import NOTES
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 
 ROUNDS = 10_000
 ZOMBIES = 50_000  # of each of two endpoints

@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from aged_model import REGULAR, VISITED, name_of
 
 from dnsproxy.proxy.records.seen import Seen
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 DEVICES = 30
 

@@ -11,7 +11,7 @@ from ipaddress import ip_network
 from dnsproxy import config
 from dnsproxy.daemon import app, logs
 from dnsproxy.rules.endpoints import Endpoint
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.sources.source import Contribution, FixedSource
 
 SETTINGS = """

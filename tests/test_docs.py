@@ -32,7 +32,7 @@ from dnsproxy.cli import diff
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.observe import querylog
 from dnsproxy.proxy.events import RequestEvent, ResponseEvent
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -6,10 +6,10 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DocumentError
-from dnsproxy.rules.arrangement import as_written
-from dnsproxy.rules.documents import EndpointDocument
 from dnsproxy.rules.endpoints import conflicts
-from dnsproxy.rules.parsing import endpoint_of
+from dnsproxy.sources.clients.arrangement import as_written
+from dnsproxy.sources.documents.documents import EndpointDocument
+from dnsproxy.sources.documents.parsing import endpoint_of
 from dnsproxy.util.yaml.yamldoc import Document, check
 
 if TYPE_CHECKING:

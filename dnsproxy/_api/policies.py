@@ -14,11 +14,11 @@ from dnsproxy.explain.why import judge
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.endpoints import EndpointTable, built_in_host
 from dnsproxy.rules.entries import no_name, to_ascii
-from dnsproxy.rules.fields import PROTOCOLS
-from dnsproxy.rules.loading import joined
-from dnsproxy.rules.parsing import FileParser
 from dnsproxy.rules.policy import Enforcement, Policy
+from dnsproxy.rules.ports import PROTOCOLS
 from dnsproxy.sources import folder, list_files
+from dnsproxy.sources.documents.loading import joined
+from dnsproxy.sources.documents.parsing import FileParser
 from dnsproxy.util import files
 from dnsproxy.util.yaml.yamlparse import Budget
 from dnsproxy.wire import addresses, names
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules import endpoints as internal
     from dnsproxy.rules.compiled import Decision, Port
-    from dnsproxy.rules.lists import ListReader
     from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.statements import Statement
+    from dnsproxy.sources.documents.lists import ListReader
 
 _NAME: Final = re.compile(r"[\w.-]+")
 _BOTH_FAMILIES: Final = ("192.0.2.1", "2001:db8::1")  # for an endpoint of which only the labels are given

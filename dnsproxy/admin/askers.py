@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 from dnsproxy.admin.seen import outcome
 from dnsproxy.admin.state import BUDGET, Row, State, Steps, Time
 from dnsproxy.explain.why.refusals import times_of
-from dnsproxy.rules.singling import is_one_machine
+from dnsproxy.sources.clients.singling import is_one_machine
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:

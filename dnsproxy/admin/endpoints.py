@@ -13,7 +13,7 @@ from dnsproxy.admin.uses import UseRow, uses
 from dnsproxy.explain.why.special_cases import caveat_of
 from dnsproxy.rules.clients import as_text
 from dnsproxy.rules.listed import no_rows
-from dnsproxy.rules.singling import is_one_machine, macs_of_document
+from dnsproxy.sources.clients.singling import is_one_machine, macs_of_document
 
 if TYPE_CHECKING:
     from collections.abc import Generator

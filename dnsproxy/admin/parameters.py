@@ -17,9 +17,9 @@ from pydantic import (
 )
 
 from dnsproxy.explain.own_rules.accepting import rules_for_entry
-from dnsproxy.rules.documents import Allow
 from dnsproxy.rules.entries import no_name, split_entry
 from dnsproxy.rules.pattern import match_pattern
+from dnsproxy.sources.documents.documents import Allow
 
 if TYPE_CHECKING:
     from dnsproxy.wire.addresses import Network

@@ -14,7 +14,7 @@ from dnsproxy.explain.entries.recipients import Recipient
 from dnsproxy.rules.clients import as_text, from_text
 from dnsproxy.rules.default_sets import default_sets
 from dnsproxy.rules.endpoints import Endpoint
-from dnsproxy.rules.singling import is_one_machine
+from dnsproxy.sources.clients.singling import is_one_machine
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -15,15 +15,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dnsproxy.rules import unmatched
 from dnsproxy.sources import flaws
+from dnsproxy.sources.documents import unmatched
 from dnsproxy.sources.files import with_former_files
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from dnsproxy.rules.clients import Client
-    from dnsproxy.rules.parsing import ParsedFile
+    from dnsproxy.sources.documents.parsing import ParsedFile
     from dnsproxy.sources.files import Loaded
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.proxy.own_lookups import used_servers
 from dnsproxy.rules.clients import enclosing, prefix_lengths
-from dnsproxy.rules.surroundings import by_version
+from dnsproxy.sources.clients.surroundings import by_version
 from dnsproxy.state import renewal_rows
 from dnsproxy.util.stored import skipping_unreadable
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.statements import Statement
     from dnsproxy.state.journal import Row, Stored
 
-MEMO: Final = "endpoint-names"  # A state with this key has the names of rules/arrangement.py.
+MEMO: Final = "endpoint-names"  # A state with this key has the names of sources/clients/arrangement.py.
 _TABLES: Final = "lookups", "zombies", "aliases"  # Their first column is the key of an endpoint.
 
 

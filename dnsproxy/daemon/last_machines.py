@@ -1,7 +1,7 @@
 """Stores what only the daemon knows about the devices, for the rules of a boot and for the commands.
 
-That is what it has seen on its links (sources/machines.py), and the endpoints that were added by a command
-(sources/api.py). After a boot the neighbour table is empty, so the next daemon needs the former too.
+That is what it has seen on its links (sources/clients/machines.py), and the endpoints that were added by a
+command (sources/api.py). After a boot the neighbour table is empty, so the next daemon needs the former too.
 It needs the latter if `state.db` is lost.
 """
 
@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.linux.systemd import request_saving_boot_rules
-from dnsproxy.rules.arrangement import with_all_sources
 from dnsproxy.rules.clients import as_text
-from dnsproxy.rules.whereabouts import NOWHERE, Link, Sighting, Whereabouts
 from dnsproxy.sources.api import MEMO, Added, read_endpoint
-from dnsproxy.sources.machines import MachineMemory
-from dnsproxy.sources.shared_macs import Proof
+from dnsproxy.sources.clients.arrangement import with_all_sources
+from dnsproxy.sources.clients.machines import MachineMemory
+from dnsproxy.sources.clients.shared_macs import Proof
+from dnsproxy.sources.clients.whereabouts import NOWHERE, Link, Sighting, Whereabouts
 from dnsproxy.util.files import read_untrusted
 from dnsproxy.util.replacing import replace_file
 

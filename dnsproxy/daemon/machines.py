@@ -1,4 +1,4 @@
-"""Keeps the rules in step with the neighbour table and the routes (sources/machines.py)."""
+"""Keeps the rules in step with the neighbour table and the routes (sources/clients/machines.py)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dnsproxy.daemon import last_machines
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import routes
 from dnsproxy.rules.compiled import version_of
-from dnsproxy.sources.machines import RESTS
+from dnsproxy.sources.clients.machines import RESTS
 
 if TYPE_CHECKING:
     from pathlib import Path

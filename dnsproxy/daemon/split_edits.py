@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.parsing import ParsedFile
     from dnsproxy.rules.peers import Access, Rule
     from dnsproxy.rules.statements import Statement
+    from dnsproxy.sources.documents.parsing import ParsedFile
     from dnsproxy.sources.files import Loaded
 
 _WAITS: Final = "until the error is corrected, in case the faulty file was to take over from it"

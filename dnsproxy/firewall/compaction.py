@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from dnsproxy.firewall.maps import service_set
 from dnsproxy.namemanager.elements import PROTOCOLS, VERSIONS
 from dnsproxy.rules.compiled import Anyone, Clause, Networks
-from dnsproxy.rules.fields import PortRange
 from dnsproxy.rules.peers import LONG_LIST, Peers
+from dnsproxy.rules.ports import PortRange
 from dnsproxy.util import spans
 
 if TYPE_CHECKING:

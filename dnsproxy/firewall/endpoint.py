@@ -47,8 +47,8 @@ from dnsproxy.firewall.settings import EVENTS
 from dnsproxy.namemanager.elements import PROTOCOLS, kind_text
 from dnsproxy.rules import icmp
 from dnsproxy.rules.compiled import Anyone, Clause, Entity, Learned, Networks, Side, clauses
-from dnsproxy.rules.fields import WEB_PORTS
 from dnsproxy.rules.groups import Group, Kind
+from dnsproxy.rules.ports import WEB_PORTS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

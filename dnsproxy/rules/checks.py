@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules.compiled import Flow
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.fields import Check
     from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.pattern import Pattern
     from dnsproxy.rules.peers import Connections, Rule
     from dnsproxy.rules.policy import Policy, View
+    from dnsproxy.rules.ports import Check
 
 # For a packed address and a wire name: the grants by which that name has opened the address for the endpoint.
 # For the name None: those of all its names.

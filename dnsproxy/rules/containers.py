@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.rules.annotation_keys import CHECK_ANNOTATION
 from dnsproxy.rules.endpoints import CLIENT_LABEL
-from dnsproxy.rules.fields import CHECK_ANNOTATION
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

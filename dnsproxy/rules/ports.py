@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
+from enum import Enum
 from functools import lru_cache
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias, TypeVar
 
-from dnsproxy.rules.fields import PortRange
 from dnsproxy.util import spans
 
 if TYPE_CHECKING:
@@ -16,6 +16,39 @@ Port: TypeAlias = tuple[int, int]  # protocol, and port or ICMP type
 _T = TypeVar("_T")
 
 _FEW = 16  # ports that take no more room one by one
+
+PROTOCOLS = {"TCP": 6, "UDP": 17, "SCTP": 132}  # IANA protocol numbers
+MAX_RANGE = 256  # ports of one range for names, since each takes an element of a set
+PING = "ping"  # An entry has this word in the place of a port.
+
+
+class PortRange(NamedTuple):
+    """Ports `first` to `last` (both included) of one IANA protocol; for ICMP, types."""
+
+    protocol: int
+    first: int
+    last: int
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether this is every packet of the protocol."""
+        return (self.first, self.last) == (0, 65535)
+
+    def has(self, protocol: int, port: int) -> bool:
+        """Tell whether a port is in the range."""
+        return protocol == self.protocol and self.first <= port <= self.last
+
+
+EVERY_PORT = tuple(PortRange(number, 0, 65535) for number in PROTOCOLS.values())
+# What `dnsproxy/check-names` takes from a name. It gives TCP back with a check. QUIC stays closed.
+WEB_PORTS = frozenset((PROTOCOLS[protocol], port) for protocol in ("TCP", "UDP") for port in (80, 443))
+
+
+class Check(Enum):
+    """Where a connection shows the name of its server: in the TLS handshake, or in each HTTP request."""
+
+    TLS = "TLS"
+    HTTP = "HTTP"
 
 
 class _PortRanges(AbstractSet[Port]):

@@ -10,8 +10,8 @@ The server is known by these senders:
 
 1. Its address in the settings.
 2. The addresses of its endpoint, if that has a single machine.
-3. What the neighbour table tells of its machine (sources/server_machines.py): the IPv4 address, and in IPv6
-   the MAC address, because a machine chooses among many addresses there.
+3. What the neighbour table tells of its machine (sources/clients/server_machines.py): the IPv4 address, and
+   in IPv6 the MAC address, because a machine chooses among many addresses there.
 
 Any machine can send with the server's address. So the firewall first finds the sender's endpoint, and only
 that endpoint's chain can let a query pass. If a policy refuses something to a MAC address, that holds at any

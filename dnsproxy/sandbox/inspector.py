@@ -20,7 +20,7 @@ from dnsproxy.proxy.events import ConnectionEvent, RequestEvent
 from dnsproxy.rules import checks
 from dnsproxy.rules.checks import Outcome
 from dnsproxy.rules.compiled import Destination, Flow, decide
-from dnsproxy.rules.fields import Check
+from dnsproxy.rules.ports import Check
 from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.sandbox.addresses import COMMAND
 from dnsproxy.sandbox.reading import NameCheck

@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING
 from dnsproxy.errors import DocumentError, Problem, distinct
 from dnsproxy.explain.why.judge import DENY_OPTION
 from dnsproxy.linux import hosts_file
-from dnsproxy.rules import documents, unmatched
 from dnsproxy.rules.endpoints import Endpoint, built_in_host
 from dnsproxy.rules.entries import split_entry
-from dnsproxy.rules.fields import PING
-from dnsproxy.rules.list_reader import read_table
 from dnsproxy.rules.listed import Listed, entries_of, parts
-from dnsproxy.rules.lists import MAX_SIZE, ListFiles, Lists
-from dnsproxy.rules.readers import statements
+from dnsproxy.rules.ports import PING
 from dnsproxy.rules.statements import labels_of
 from dnsproxy.sandbox.addresses import COMMAND
 from dnsproxy.sources import folder, list_files
+from dnsproxy.sources.documents import documents, unmatched
+from dnsproxy.sources.documents.list_reader import read_table
+from dnsproxy.sources.documents.lists import MAX_SIZE, ListFiles, Lists
+from dnsproxy.sources.documents.readers import statements
 from dnsproxy.sources.source import Contribution
 from dnsproxy.util import files
 from dnsproxy.util.yaml.yamldoc import Document, check

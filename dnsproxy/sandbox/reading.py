@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.firewall.name_checks import protocols
 from dnsproxy.firewall.name_checks.reader import Release, UnreadableError
-from dnsproxy.rules.fields import Check
+from dnsproxy.rules.ports import Check
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

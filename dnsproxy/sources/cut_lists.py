@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.errors import DocumentError
-from dnsproxy.rules.list_reader import read_table
 from dnsproxy.sources import list_files
+from dnsproxy.sources.documents.list_reader import read_table
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -1,6 +1,6 @@
 """The list of *flaws*: a policy is well-formed, but cannot do here what it says.
 
-    deny: [ads.txt]                    matches nothing                  rules/unmatched.py
+    deny: [ads.txt]                    matches nothing                  sources/documents/unmatched.py
     a name with 60,000 ports           does not fit into the kernel     firewall/capacity.py
     example.com:443/TLS beside `set`   a set cannot express it          set_limits.py
     clients: [this host's address]     does not select this host        host_addresses.py
@@ -26,9 +26,10 @@ from pathlib import PurePath
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.firewall import capacity
-from dnsproxy.rules import containers, unmatched
+from dnsproxy.rules import containers
 from dnsproxy.rules.selection import Selection
 from dnsproxy.sources import host_addresses, set_limits, upstream_loops
+from dnsproxy.sources.documents import unmatched
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ alone cannot free a client. Somebody has to ask for the reload, or remove the fi
     cameras.yaml has lost the policy of `door`      held, so `door` stays restricted
     tv.yaml has a further client                    applied
 
-A held file applies to the clients of both its versions (rules/both_versions.py), so a device that has
+A held file applies to the clients of both its versions (documents/both_versions.py), so a device that has
 replaced another is restricted at once. Holding therefore frees nobody, and a start holds the same files as a
 running daemon.
 """

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DocumentError
-from dnsproxy.rules import documents, lists
+from dnsproxy.sources.documents import documents, lists
 from dnsproxy.util import files
 from dnsproxy.util.yaml.yamldoc import parse_all
 

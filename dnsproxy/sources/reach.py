@@ -1,6 +1,6 @@
 """Which endpoints a grant reaches, beside or instead of the one whose key it has.
 
-    for a machine     the endpoint that has this machine alone (rules/singling.py)
+    for a machine     the endpoint that has this machine alone (sources/clients/singling.py)
     for an endpoint   that one, and the machines that are singled out from it
     for a file        all restricted machines that get the short file, in whatever endpoint
 
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.rules.clients import as_text, from_text
 from dnsproxy.rules.default_sets import default_sets
-from dnsproxy.rules.singling import has_proved_to_be_two, is_one_machine, mac_of
+from dnsproxy.sources.clients.singling import has_proved_to_be_two, is_one_machine, mac_of
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ _IPV4_SIZE: Final = 4
 
 
 class Grantees(NamedTuple):
-    """The clients that have got a grant, as texts, and their holder (rules/arrangement.py)."""
+    """The clients that have got a grant, as texts, and their holder (sources/clients/arrangement.py)."""
 
     holder: str  # the key of an Endpoint document, or `file:NAME`
     clients: frozenset[str]

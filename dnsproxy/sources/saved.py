@@ -10,8 +10,8 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DocumentError
-from dnsproxy.rules.documents import is_short_form
 from dnsproxy.sources import list_files
+from dnsproxy.sources.documents.documents import is_short_form
 from dnsproxy.util import files
 from dnsproxy.util.yaml.yamldoc import parse
 

@@ -32,10 +32,10 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
-    from dnsproxy.rules.fields import PortRange
     from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.peers import Access, Peers, Rule
     from dnsproxy.rules.policy import Policy, Timed
+    from dnsproxy.rules.ports import PortRange
     from dnsproxy.rules.selection import Selection
     from dnsproxy.util.spans import Spans
     from dnsproxy.wire.addresses import Network

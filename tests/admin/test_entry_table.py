@@ -10,7 +10,7 @@ from helpers.router.home import document
 
 from dnsproxy.admin import entry_table
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 ENDPOINTS = document("Endpoint", "ci", addresses=["10.1.0.5"]) + document(
     "Endpoint", "tv", addresses=["10.1.0.6"]

@@ -21,7 +21,7 @@ from dnsproxy.namemanager.elements import SetSpec
 from dnsproxy.observe.losses import Loss
 from dnsproxy.proxy.overload.floods import Flood
 from dnsproxy.proxy.upstream.servers import FAILURES, Routes, Server
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.sources.folder import SET_ASIDE
 from dnsproxy.sources.unit_work import Remark
 from dnsproxy.wire.refused import Refused

@@ -20,8 +20,8 @@ from dnsproxy.config import read as read_settings
 from dnsproxy.explain.diff.sides import EndpointRules
 from dnsproxy.explain.why.causes import explain_by_files
 from dnsproxy.explain.why.targets import read_target
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire import addresses, names
 
 KEY = "default/ci"

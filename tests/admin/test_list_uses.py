@@ -15,8 +15,8 @@ from helpers.variants import exhaustive_after
 from dnsproxy.admin import entry_table
 from dnsproxy.admin.uses import unused
 from dnsproxy.cli.uses import print_unused
-from dnsproxy.rules import loading
-from dnsproxy.rules.parsing import FileParser
+from dnsproxy.sources.documents import loading
+from dnsproxy.sources.documents.parsing import FileParser
 
 GROUPS = "unused", "kept", "too_new", "unknown"
 WITH_LIST = policy({"file": "names.txt"})

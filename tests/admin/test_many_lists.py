@@ -10,8 +10,8 @@ from helpers.router.home import document
 
 from dnsproxy.admin.rules import selectors
 from dnsproxy.rules.list_table import PackedNames
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire.names import from_text
 
 CI = document("Endpoint", "ci", addresses=["10.1.0.5"])

@@ -14,7 +14,7 @@ from dnsproxy.config import read as read_settings
 from dnsproxy.explain.diff.comparison import Comparison
 from dnsproxy.explain.diff.sides import EndpointRules
 from dnsproxy.explain.use_watcher import UseWatcher
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.sources.grants import AUDIT
 from dnsproxy.sources.switched_off import Unrestricted
 

@@ -13,7 +13,7 @@ from dnsproxy.explain.learn.learn import Observation
 from dnsproxy.explain.learn.learned import learn_rules
 from dnsproxy.rules import containers
 from dnsproxy.rules.endpoints import Caveat, Endpoint
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.sources.grants import AUDIT
 
 LABELS = {containers.POLICY: "job", containers.NAME: "job", containers.ALLOW: "old.test"}

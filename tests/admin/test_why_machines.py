@@ -8,7 +8,7 @@ import pytest
 from helpers.commands.admin_world import World
 
 from dnsproxy.admin.why import why
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire.addresses import from_text
 
 PAD = """

@@ -14,7 +14,7 @@ from dnsproxy.admin.parameters import OfGrant
 from dnsproxy.admin.why import why
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.default_sets import default_sets
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 CILIUM = document("Endpoint", "ci", addresses=["10.1.0.5"]) + cilium("ci", dns_rule())
 DOMAIN = """

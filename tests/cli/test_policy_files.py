@@ -21,7 +21,8 @@ from dnsproxy.explain.entries import saving
 from dnsproxy.explain.entries.recipients import Recipient
 from dnsproxy.install.doctor import checks
 from dnsproxy.install.doctor.settings import checked_files
-from dnsproxy.rules import containers, documents, loading, parsing
+from dnsproxy.rules import containers
+from dnsproxy.sources.documents import documents, loading, parsing
 
 SETTINGS = """
 listen: ["10.1.0.1:53"]

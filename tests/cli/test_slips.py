@@ -5,7 +5,7 @@ import json
 import pytest
 from helpers.router.home import document
 
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 CLIENT = "clients: [10.1.0.5]\n"
 

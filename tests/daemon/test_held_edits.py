@@ -16,9 +16,9 @@ from helpers.router.sites import ask_admin
 
 from dnsproxy import config
 from dnsproxy.daemon.reload import Reloader
+from dnsproxy.sources.clients.machines import MachineMemory, Machines
 from dnsproxy.sources.files import load_documents
 from dnsproxy.sources.held_files import suspicions
-from dnsproxy.sources.machines import MachineMemory, Machines
 from dnsproxy.sources.rulebook import Rulebook
 
 pytestmark = pytest.mark.network

@@ -12,7 +12,7 @@ from dnsproxy.daemon.record_owners import settle_records
 from dnsproxy.proxy.records.audit import record_keys
 from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.rules.endpoints import EndpointTable
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire import addresses, names
 
 NAME, SERVER = "www.example.com", "198.51.100.99"

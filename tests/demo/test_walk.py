@@ -9,7 +9,7 @@ from dnsproxy.demo import walk
 from dnsproxy.demo.lab import Lab
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.proxy.transport import zone
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 
 def test_its_documents_check_and_its_addresses_may_be_learned():

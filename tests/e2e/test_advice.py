@@ -30,11 +30,12 @@ from dnsproxy.kubernetes.agent import reader
 from dnsproxy.kubernetes.agent.peers import NEVER, Groups
 from dnsproxy.kubernetes.agent.policies import groups_of
 from dnsproxy.kubernetes.agent.selectors import Nodes, Part
-from dnsproxy.rules import containers, documents
+from dnsproxy.rules import containers
 from dnsproxy.rules.endpoints import Endpoint
-from dnsproxy.rules.readers import statements
 from dnsproxy.sources import inputs
 from dnsproxy.sources.docker.labels import PolicyLabels, policy_of
+from dnsproxy.sources.documents import documents
+from dnsproxy.sources.documents.readers import statements
 from dnsproxy.sources.source import Contribution, FixedSource
 from dnsproxy.wire.addresses import from_text
 

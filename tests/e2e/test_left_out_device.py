@@ -4,7 +4,7 @@ import pytest
 from helpers.policies.machine_walk import NAMES, Machine
 from helpers.router.two_links import two_links
 
-from dnsproxy.rules import reshaping
+from dnsproxy.sources.documents import reshaping
 
 pytestmark = pytest.mark.kernel
 

@@ -5,8 +5,8 @@ from ipaddress import ip_address
 import pytest
 from helpers.router.home import document
 
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.successions import successions
+from dnsproxy.sources.documents.loading import load
 
 MAC = {"macs": ["02:00:00:00:00:05"]}
 EVERYBODY = {"addresses": ["0.0.0.0/0"]}

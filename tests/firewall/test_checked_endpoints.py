@@ -4,8 +4,8 @@ from dnsproxy.firewall import checks, usage
 from dnsproxy.firewall.chains import ACCEPT
 from dnsproxy.firewall.ruleset import Firewall, changes, wanted
 from dnsproxy.firewall.settings import Settings
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 
 SETTINGS = Settings(inside=("br0",), port=5353)
 

@@ -6,7 +6,7 @@ from helpers.router.home import ENDPOINTS, document
 from dnsproxy.firewall.chains import Chain
 from dnsproxy.firewall.endpoint import REFUSE
 from dnsproxy.firewall.shares import Share
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 
 @pytest.mark.parametrize(("mode", "refuses"), [("enforce", True), ("audit", False)])

@@ -9,8 +9,8 @@ from dnsproxy.firewall.chains import ACCEPT, Verdict
 from dnsproxy.firewall.checks import hand_over
 from dnsproxy.firewall.endpoint import REFUSE, Program
 from dnsproxy.firewall.maps import AUDITED_FLOWS
-from dnsproxy.rules.fields import EVERY_PORT
 from dnsproxy.rules.peers import ANYONE, Access, Connections, Rule, TimedAudit
+from dnsproxy.rules.ports import EVERY_PORT
 from dnsproxy.rules.timed_audit import reachable
 
 ALL = (Access(Rule("policy", "spec", "entry", "policy.yaml", 1, cnames=False), EVERY_PORT, ANYONE),)

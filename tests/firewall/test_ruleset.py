@@ -16,10 +16,10 @@ from dnsproxy.firewall.maps import DNS_MAPS, MACS, network_sets, owned
 from dnsproxy.firewall.ruleset import CLIENTS, Firewall, changes, differences, stages, wanted
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.rules.endpoints import Endpoint
-from dnsproxy.rules.fields import EVERY_PORT
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.peers import Access, Peers
+from dnsproxy.rules.ports import EVERY_PORT
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.sources.grants import TimedGrant
 
 INSIDE = Settings(inside=("br0", "veth*"), port=5353)

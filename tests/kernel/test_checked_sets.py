@@ -11,8 +11,8 @@ from dnsproxy.firewall.ruleset import wanted
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.sources.grants import TimedGrant
 
 pytestmark = pytest.mark.kernel

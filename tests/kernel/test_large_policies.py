@@ -9,9 +9,9 @@ from helpers.router.embedded_router import WWW, allowing, policy_text, statement
 
 from dnsproxy.firewall import capacity
 from dnsproxy.namemanager.elements import SET_SIZE
-from dnsproxy.rules.fields import EVERY_PORT, MAX_RANGE, PortRange
 from dnsproxy.rules.groups import Group, Kind
 from dnsproxy.rules.peers import Access, Peers
+from dnsproxy.rules.ports import EVERY_PORT, MAX_RANGE, PortRange
 
 pytestmark = pytest.mark.kernel
 

@@ -17,10 +17,10 @@ from dnsproxy.linux import veths
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, ManagedInterface, OtherPorts, built_in_host
-from dnsproxy.rules.fields import EVERY_PORT
 from dnsproxy.rules.groups import Group, Kind, socket_key
 from dnsproxy.rules.peers import Access, Peers, Rule
 from dnsproxy.rules.policy import Policy
+from dnsproxy.rules.ports import EVERY_PORT
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.rules.statements import Statement
 

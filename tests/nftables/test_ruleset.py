@@ -12,8 +12,8 @@ from dnsproxy.firewall.settings import EVENTS, Settings
 from dnsproxy.linux.netlink import attribute, attributes
 from dnsproxy.nftables import expressions, messages, ruleset
 from dnsproxy.nftables.connection import Refusal
-from dnsproxy.rules.fields import PortRange
 from dnsproxy.rules.peers import EVERY_KIND, Access, Connections, Peers, SetKind
+from dnsproxy.rules.ports import PortRange
 
 # What the kernel does with it is tested in tests/kernel/test_firewall_kernel.py.
 

@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 from dnsproxy.namemanager.elements import key_suffix
 from dnsproxy.namemanager.waiting import Hold
 from dnsproxy.proxy.events import RequestEvent, ResponseEvent
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire.actions import EACH
 from dnsproxy.wire.addresses import from_text as address
 from dnsproxy.wire.names import from_text

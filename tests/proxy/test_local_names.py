@@ -11,9 +11,9 @@ from helpers.router.home import cilium, document, native, outcome
 from dnsproxy.cache.answers import Answers
 from dnsproxy.kubernetes.agent import reader
 from dnsproxy.kubernetes.agent.peers import Groups
-from dnsproxy.rules import documents
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.private_addresses import LOCAL_NETWORKS, name_may_open
+from dnsproxy.sources.documents import documents
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.sources.grants import TimedGrant
 from dnsproxy.util.yaml.yamldoc import parse
 from dnsproxy.wire.addresses import from_text

@@ -20,11 +20,11 @@ from helpers.variants import exhaustive_after
 from dnsproxy.cache.answers import Answers
 from dnsproxy.errors import DocumentError
 from dnsproxy.proxy.events import RequestEvent, ResponseEvent
-from dnsproxy.rules import documents
 from dnsproxy.rules.policy import Policy
 from dnsproxy.rules.query_limits import QueryLimits
-from dnsproxy.rules.readers import statements
 from dnsproxy.rules.snapshot import DnsSettings
+from dnsproxy.sources.documents import documents
+from dnsproxy.sources.documents.readers import statements
 from dnsproxy.wire.addresses import from_text as packed
 from dnsproxy.wire.names import from_text as wire_name
 

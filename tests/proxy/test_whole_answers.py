@@ -10,8 +10,8 @@ from helpers.engine.odd_server import OddServer, lines_of
 from helpers.router.home import document
 
 from dnsproxy.cache.answers import Answers
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire.addresses import from_text as address
 
 ROUTER = "10.0.0.1", "fd00::1"

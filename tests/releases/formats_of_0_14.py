@@ -13,10 +13,10 @@ from structlog.testing import capture_logs
 from dnsproxy.daemon import last_machines
 from dnsproxy.explain.entries import saving
 from dnsproxy.proxy.records.seen import Seen
-from dnsproxy.rules.whereabouts import Link, Sighting, Whereabouts
+from dnsproxy.sources.clients.shared_macs import Proof
+from dnsproxy.sources.clients.whereabouts import Link, Sighting, Whereabouts
 from dnsproxy.sources.files import load_documents
 from dnsproxy.sources.grants import TimedGrants
-from dnsproxy.sources.shared_macs import Proof
 from dnsproxy.wire.names import from_text
 
 MAC = bytes.fromhex("020000000020")

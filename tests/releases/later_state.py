@@ -18,7 +18,7 @@ from dnsproxy.observe.use_record import UseRecord
 from dnsproxy.proxy.records.audit import timed_key
 from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.rules.allowing import entry_key, name_entries, policy_key
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.sources.grants import AUDIT
 from dnsproxy.state import journal
 from dnsproxy.state.store import Store

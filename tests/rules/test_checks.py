@@ -7,14 +7,15 @@ import pytest
 from dnsproxy.cache.caches import Caches
 from dnsproxy.errors import DocumentError
 from dnsproxy.namemanager.plan import Plan
-from dnsproxy.rules import checks, documents
+from dnsproxy.rules import checks
 from dnsproxy.rules.checks import Outcome
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
-from dnsproxy.rules.fields import Check
 from dnsproxy.rules.policy import Policy
-from dnsproxy.rules.readers import statements
+from dnsproxy.rules.ports import Check
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents import documents
+from dnsproxy.sources.documents.readers import statements
 from dnsproxy.util.yaml.yamldoc import Document
 from dnsproxy.wire import addresses, names
 

@@ -5,10 +5,11 @@ from ipaddress import ip_network
 import pytest
 
 from dnsproxy.rules.compiled import Destination, Flow, decide
-from dnsproxy.rules.fields import EVERY_PORT, parse_ports
 from dnsproxy.rules.groups import Group
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.peers import Access, Connections, Peers, Rule
+from dnsproxy.rules.ports import EVERY_PORT
+from dnsproxy.sources.documents.fields import parse_ports
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire import addresses, names
 
 ICMP, TCP = 1, 6

@@ -12,7 +12,7 @@ from dnsproxy.explain.entries import homes, saving
 from dnsproxy.explain.entries.proposal import Proposal
 from dnsproxy.rules import containers
 from dnsproxy.rules.default_sets import DefaultSets, default_sets, with_default_sets
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.sources.grants import TimedGrant
 from dnsproxy.wire import names
 

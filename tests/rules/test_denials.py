@@ -2,7 +2,7 @@
 
 import pytest
 
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire import names
 
 ZONE = names.from_text("ads.test.")

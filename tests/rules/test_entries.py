@@ -10,9 +10,9 @@ from pydantic import ValidationError
 from dnsproxy.admin.parameters import OfGrant
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.entries import split_entry
-from dnsproxy.rules.loading import load
 from dnsproxy.sandbox import policy as sandbox_policy
 from dnsproxy.sandbox.options import Options
+from dnsproxy.sources.documents.loading import load
 
 
 def granted(statements):

@@ -10,8 +10,8 @@ from helpers.variants import exhaustive_after
 from dnsproxy.explain.check import names as name_notes
 from dnsproxy.explain.diff.edits import Edits
 from dnsproxy.explain.entries import overrides
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.query_limits import QueryLimits
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire import names
 
 # Each form of a line, with the entries that it stands for without and with `subdomains`.

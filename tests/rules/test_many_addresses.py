@@ -7,9 +7,9 @@ import pytest
 from helpers.router.home import document
 
 from dnsproxy.rules.compiled import Destination, Flow, decide
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.peers import Peers
 from dnsproxy.rules.resolvers import denial_at
+from dnsproxy.sources.documents.loading import load
 
 ADDRESSES = [ip_address("20.0.0.0") + 2 * number for number in range(2_501)]
 

@@ -4,8 +4,8 @@ from ipaddress import ip_network
 
 import pytest
 
-from dnsproxy.rules.fields import EVERY_PORT
 from dnsproxy.rules.peers import ANYONE, NOBODY, UNKNOWN, Access, Peers, merged
+from dnsproxy.rules.ports import EVERY_PORT
 from dnsproxy.wire.addresses import from_text as address
 
 # What the firewall makes of them is tested in tests/kernel/test_firewall_kernel.py.

@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.endpoints import HOST_LABEL, Endpoint
 from dnsproxy.rules.grants import Grant
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import TIMED, Rule, SetKind
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.util.memo import BoundedMemo
 from dnsproxy.wire.addresses import from_text as address
 from dnsproxy.wire.names import from_labels, from_text

@@ -7,9 +7,9 @@ import pytest
 from dnsproxy import config
 from dnsproxy.errors import DocumentError
 from dnsproxy.firewall.closed import is_enforced
-from dnsproxy.rules.loading import load
 from dnsproxy.sources import files, folder, held_files
 from dnsproxy.sources.docker import labels
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.sources.switched_off import Unrestricted
 from dnsproxy.wire import names
 

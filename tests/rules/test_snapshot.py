@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dnsproxy.rules.endpoints import HOST_KEY
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire.addresses import from_text
 
 CLIENT = """

@@ -5,12 +5,13 @@ from ipaddress import ip_network
 
 import pytest
 
-from dnsproxy.rules.documents import read
 from dnsproxy.rules.endpoints import HOST_LABEL, Endpoint, built_in_host
-from dnsproxy.rules.fields import EVERY_PORT, PortRange, Requirement
 from dnsproxy.rules.peers import ANYONE, NOBODY, UNKNOWN, Peers
-from dnsproxy.rules.readers import statements
+from dnsproxy.rules.ports import EVERY_PORT, PortRange
 from dnsproxy.rules.statements import Reach, holds, labels_of
+from dnsproxy.sources.documents.documents import read
+from dnsproxy.sources.documents.fields import Requirement
+from dnsproxy.sources.documents.readers import statements
 from dnsproxy.util.yaml.yamldoc import parse
 
 TCP, UDP, SCTP = 6, 17, 132

@@ -16,6 +16,7 @@ from dnsproxy.rules.peers import Rule
 from dnsproxy.rules.policy import Grants, Policy
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.resolvers import Via
+from dnsproxy.sources.documents import lint
 from dnsproxy.util.memo import BoundedMemo
 from dnsproxy.wire import addresses
 from dnsproxy.wire.names import from_text
@@ -227,8 +228,9 @@ def test_an_address_rule_is_noted_only_where_our_firewall_does_not_filter(who, i
     labels = {"reserved:host": ""} if who == "host" else {"app": "red"}
     text = document("EgressPolicy", "p", endpointSelector={"matchLabels": labels}, allow=["192.0.2.0/24"])
     client = replace(RED, units=("a.service",)) if who == "unit" else RED
-    policy = Policy(statements(text), EndpointTable([client], built_in_host()), "default")
-    assert bool(policy.sets_only(inside=inside, host=host)) is is_noted
+    endpoints = EndpointTable([client], built_in_host())
+    policy = Policy(statements(text), endpoints, "default")
+    assert bool(lint.beyond_sets(policy, endpoints, inside=inside, host=host)) is is_noted
 
 
 def test_another_grant_drops_only_the_view_of_its_endpoint():

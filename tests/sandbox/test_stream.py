@@ -7,7 +7,7 @@ from termios import TIOCOUTQ
 import pytest
 from helpers.engine.tls_hello import RETRY, hello, server_hello
 
-from dnsproxy.rules.fields import Check
+from dnsproxy.rules.ports import Check
 from dnsproxy.sandbox.reading import NameCheck
 from dnsproxy.sandbox.sockets import Poller
 from dnsproxy.sandbox.stream import Stream, _queued, reset_on_close

@@ -9,8 +9,8 @@ from math import inf
 import pytest
 
 from dnsproxy.errors import DnsproxyError, DocumentError
-from dnsproxy.rules.loading import load
 from dnsproxy.sources.api import MEMO, AddedEndpoints
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire.addresses import from_text as address
 
 pytestmark = pytest.mark.virtual

@@ -3,11 +3,11 @@
 import pytest
 
 from dnsproxy.explain.why.judge import rule_place
-from dnsproxy.rules import unmatched
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.policy import Policy
 from dnsproxy.sources.docker.labels import PolicyLabels, policy_of
+from dnsproxy.sources.documents import unmatched
 from dnsproxy.wire import addresses, names
 
 

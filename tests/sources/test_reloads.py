@@ -13,7 +13,7 @@ import pytest
 
 from dnsproxy import config
 from dnsproxy.errors import DocumentError
-from dnsproxy.rules import parsing
+from dnsproxy.sources.documents import parsing
 from dnsproxy.sources.files import load_documents
 from dnsproxy.util import files
 from dnsproxy.util.yaml import yamlparse

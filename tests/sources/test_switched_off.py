@@ -2,8 +2,8 @@
 
 from ipaddress import ip_address
 
-from dnsproxy.rules import loading
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents import loading
 from dnsproxy.sources.switched_off import Unrestricted
 
 DOCUMENTS = """

@@ -10,7 +10,7 @@ from pydantic import AliasChoices, BaseModel
 
 from dnsproxy.dyndns.api_group import GROUP, VERSION
 from dnsproxy.dyndns.models import DomainDocument
-from dnsproxy.rules.documents import (
+from dnsproxy.sources.documents.documents import (
     CLUSTER_VERSION,
     Allow,
     Deny,
@@ -19,7 +19,7 @@ from dnsproxy.rules.documents import (
     Resolve,
     ShortSpec,
 )
-from dnsproxy.rules.fields import ANNOTATION_READERS, ANNOTATIONS, PolicyMetadata
+from dnsproxy.sources.documents.fields import ANNOTATION_READERS, ANNOTATIONS, PolicyMetadata
 from dnsproxy.util.yaml.yamldoc import KubernetesObject
 from tools.reference.models import HEADER, Schema, also_accept, described, read_descriptions, structure
 

@@ -24,16 +24,16 @@ from dnsproxy.errors import DnsproxyError, DocumentError, RightsError
 from dnsproxy.firewall import closed, ruleset
 from dnsproxy.firewall.chains import InSlice
 from dnsproxy.firewall.settings import Settings
-from dnsproxy.rules.arrangement import with_all_sources
 from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.units import SLICES, instance_name
-from dnsproxy.rules.whereabouts import Whereabouts
 from dnsproxy.sources import folder
+from dnsproxy.sources.clients.arrangement import with_all_sources
+from dnsproxy.sources.clients.other_version import Exposure, with_additions
+from dnsproxy.sources.clients.sightings import read_links
+from dnsproxy.sources.clients.whereabouts import Whereabouts
 from dnsproxy.sources.files import no_documents
 from dnsproxy.sources.held_files import hold_at_start
 from dnsproxy.sources.inputs import DEFAULT_CONFIG
-from dnsproxy.sources.other_version import Exposure, with_additions
-from dnsproxy.sources.sightings import read_links
 from dnsproxy.sources.units import subordinate_ids
 from dnsproxy.util.files import read_text
 from dnsproxy.util.replacing import replace_file

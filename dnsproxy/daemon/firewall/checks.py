@@ -20,7 +20,7 @@ from dnsproxy.namemanager.elements import comment
 from dnsproxy.rules import checks
 from dnsproxy.rules.checks import Judgement, Outcome
 from dnsproxy.rules.compiled import Destination, Flow
-from dnsproxy.rules.fields import Check
+from dnsproxy.rules.ports import Check
 from dnsproxy.sources import files
 from dnsproxy.util.beat import beat
 from dnsproxy.wire.refused import Refused

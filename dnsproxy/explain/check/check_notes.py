@@ -6,10 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import Problem
 from dnsproxy.explain.check.query_limits import rule_for_every_name, selections_of
-from dnsproxy.rules.fields import Check
 from dnsproxy.rules.grants import TCP
 from dnsproxy.rules.listed import parts
-from dnsproxy.rules.ports import port_set
+from dnsproxy.rules.ports import Check, port_set
 from dnsproxy.rules.query_limits import STRICT_ANNOTATION
 from dnsproxy.rules.strict import StrictNames, access_to_world
 

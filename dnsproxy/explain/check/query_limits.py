@@ -9,8 +9,8 @@ from dnsproxy.errors import Problem
 from dnsproxy.explain.why.evidence import Evidence
 from dnsproxy.explain.why.facts import Shortage
 from dnsproxy.proxy.budget import USED_UP
-from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.listed import parts
+from dnsproxy.rules.ports import PROTOCOLS
 from dnsproxy.rules.query_limits import BUDGET_ANNOTATION, LARGEST_BUDGET, STRICT_ANNOTATION, USUAL_BUDGET
 from dnsproxy.rules.resolvers import rules_at
 from dnsproxy.rules.selection import Selection

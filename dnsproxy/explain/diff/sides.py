@@ -10,9 +10,9 @@ from dnsproxy.explain.why import judge
 from dnsproxy.rules import checks, icmp
 from dnsproxy.rules.compiled import Decision, Destination, Flow, decide, passes_in_timed_audit, version_of
 from dnsproxy.rules.destinations import destination
-from dnsproxy.rules.fields import EVERY_PORT, PortRange
 from dnsproxy.rules.grants import port_ranges
 from dnsproxy.rules.policy import Grants, Verdict
+from dnsproxy.rules.ports import EVERY_PORT, PortRange
 from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.rules.selection import Selection
 

@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.explain.entries import left_out
-from dnsproxy.rules.documents import Allow, check_single_entry
-from dnsproxy.rules.fields import CheckedPorts
 from dnsproxy.rules.private_addresses import default_cidrs
+from dnsproxy.sources.documents.documents import Allow, check_single_entry
+from dnsproxy.sources.documents.fields import CheckedPorts
 from dnsproxy.util.yaml import yamledit
 from dnsproxy.util.yaml.yamldoc import Document, parse
 

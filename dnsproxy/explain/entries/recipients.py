@@ -1,6 +1,6 @@
 """Whom a command means by what the user has typed, and the words that tell who gets its result.
 
-    an address or a MAC address   that machine alone, which is singled out if need be (rules/singling.py)
+    an address or a MAC address   that machine alone, singled out if need be (sources/clients/singling.py)
     the name of a short file      all restricted machines that get the file (sources/reach.py)
     any other name                that endpoint
 
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.rules.clients import addition_value, as_text, file_value
 from dnsproxy.rules.endpoints import CLIENT_LABEL, Endpoint, Surroundings
-from dnsproxy.rules.singling import (
+from dnsproxy.sources.clients.singling import (
     can_single_out,
     endpoint_for,
     has_proved_to_be_two,

@@ -11,9 +11,8 @@ from typing import TYPE_CHECKING, TypeAlias
 from dnsproxy.namemanager.elements import port_text, ports_text
 from dnsproxy.rules import checks
 from dnsproxy.rules.compiled import decide
-from dnsproxy.rules.fields import MAX_RANGE, PROTOCOLS, Check
 from dnsproxy.rules.grants import TCP
-from dnsproxy.rules.ports import ranges_of
+from dnsproxy.rules.ports import MAX_RANGE, PROTOCOLS, Check, ranges_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence

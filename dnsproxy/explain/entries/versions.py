@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 from dnsproxy.explain.entries import homes
 from dnsproxy.explain.entries.homes import Home
 from dnsproxy.rules import containers
-from dnsproxy.rules.parsing import FileParser
 from dnsproxy.sources import inputs, list_files
 from dnsproxy.sources.docker import labels
+from dnsproxy.sources.documents.parsing import FileParser
 from dnsproxy.util.yaml.yamlparse import Budget
 
 if TYPE_CHECKING:
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
-    from dnsproxy.rules.parsing import ParsedFile
     from dnsproxy.rules.policy import Policy
+    from dnsproxy.sources.documents.parsing import ParsedFile
 
 
 class PolicyVersions:

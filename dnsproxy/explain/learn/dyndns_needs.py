@@ -17,11 +17,11 @@ from dnsproxy.dyndns.sources import resolvers, router
 from dnsproxy.explain.entries import overrides
 from dnsproxy.explain.entries.proposal import Proposal
 from dnsproxy.rules.entries import SCHEMES, to_ascii
-from dnsproxy.rules.fields import parse_ports
 from dnsproxy.rules.groups import PRIVATE
 from dnsproxy.rules.own_sets import restricting_sets, sets_have_ports
 from dnsproxy.rules.pattern import is_sayable
 from dnsproxy.rules.ports import port_set
+from dnsproxy.sources.documents.fields import parse_ports
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from dnsproxy.rules import icmp
-from dnsproxy.rules.fields import PING
+from dnsproxy.rules.ports import PING
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable

@@ -29,8 +29,8 @@ from dnsproxy.explain.why import judge
 from dnsproxy.rules import icmp
 from dnsproxy.rules.checks import admits
 from dnsproxy.rules.compiled import Destination, Flow, decide, version_of
-from dnsproxy.rules.fields import PING, PROTOCOLS, Check
 from dnsproxy.rules.groups import PRIVATE
+from dnsproxy.rules.ports import PING, PROTOCOLS, Check
 from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT, from_text, inside

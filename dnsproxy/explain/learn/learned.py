@@ -30,8 +30,8 @@ from dnsproxy.rules.default_sets import DefaultSets, default_sets
 from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.rules.groups import PRIVATE
 from dnsproxy.rules.own_sets import restricting_sets
-from dnsproxy.rules.singling import is_one_machine
 from dnsproxy.sources import inputs
+from dnsproxy.sources.clients.singling import is_one_machine
 from dnsproxy.sources.inside import inside_prefixes
 from dnsproxy.wire import names
 

@@ -15,9 +15,8 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.explain.entries.proposal import Proposal
 from dnsproxy.explain.learn import learn
 from dnsproxy.namemanager.elements import port_text
-from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.pattern import is_sayable
-from dnsproxy.rules.ports import ranges_of
+from dnsproxy.rules.ports import PROTOCOLS, ranges_of
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from dnsproxy.rules import icmp
 
 if TYPE_CHECKING:
     from dnsproxy.rules.compiled import Port
-    from dnsproxy.rules.documents import Allow
+    from dnsproxy.sources.documents.documents import Allow
 
 _IPV6_EXTENSIONS: Final = 0, 43, 44, 60  # hop-by-hop options, routing, fragment and destination options
 

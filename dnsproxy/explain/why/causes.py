@@ -55,9 +55,9 @@ from dnsproxy.proxy.budget import USED_UP
 from dnsproxy.rules import containers, icmp, own_sets
 from dnsproxy.rules.compiled import Destination, Flow
 from dnsproxy.rules.default_sets import NAME_A_SET
-from dnsproxy.rules.fields import PROTOCOLS, WEB_PORTS
 from dnsproxy.rules.own_sets import sets_have_ports
 from dnsproxy.rules.pattern import is_sayable
+from dnsproxy.rules.ports import PROTOCOLS, WEB_PORTS
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:

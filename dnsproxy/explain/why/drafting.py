@@ -18,7 +18,7 @@ from dnsproxy.explain.why.inquiry import look_up, read_inquiry, verdict_for
 from dnsproxy.explain.why.special_cases import caveat_of, outside_of_policy
 from dnsproxy.explain.why.targets import Target, read_target
 from dnsproxy.rules.entries import with_each_port
-from dnsproxy.rules.fields import parse_ports
+from dnsproxy.sources.documents.fields import parse_ports
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -19,7 +19,7 @@ from dnsproxy.explain.why.judge import rule_place
 from dnsproxy.rules import own_sets
 from dnsproxy.rules.checks import admits
 from dnsproxy.rules.default_sets import DefaultSets, default_sets
-from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.rules.ports import PROTOCOLS
 from dnsproxy.rules.statements import labels_of
 from dnsproxy.wire import addresses, names
 
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from dnsproxy.explain.why.surroundings import Obstacle
     from dnsproxy.rules.compiled import Decision, Port
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
-    from dnsproxy.rules.fields import Check
     from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.policy import Policy, Verdict, View
+    from dnsproxy.rules.ports import Check
 
 TCP: Final = PROTOCOLS["TCP"]
 

@@ -11,7 +11,7 @@ from dnsproxy.explain.why.targets import Target
 from dnsproxy.proxy.records.seen_entries import SeenConnection, SeenName, subject_of
 from dnsproxy.proxy.records.senders import in_words
 from dnsproxy.rules import icmp
-from dnsproxy.rules.singling import is_one_machine
+from dnsproxy.sources.clients.singling import is_one_machine
 from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses, names
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.rules import containers, icmp
 from dnsproxy.rules.clients import as_text
 from dnsproxy.rules.entries import SCHEMES, to_ascii
-from dnsproxy.rules.fields import PROTOCOLS, Check
-from dnsproxy.rules.singling import is_one_machine, macs_of_document
+from dnsproxy.rules.ports import PROTOCOLS, Check
+from dnsproxy.sources.clients.singling import is_one_machine, macs_of_document
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:

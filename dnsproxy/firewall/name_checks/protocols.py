@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dnsproxy.firewall.name_checks.tls import HANDSHAKE, TlsReader
-from dnsproxy.rules.fields import Check
+from dnsproxy.rules.ports import Check
 
 if TYPE_CHECKING:
     from collections.abc import Collection

@@ -15,7 +15,7 @@ from dnsproxy.firewall.name_checks.flow import HISTORY, Action, Flow, ForgottenE
 from dnsproxy.firewall.name_checks.reader import UnreadableError
 from dnsproxy.firewall.name_checks.segment import ACK, FIN, RST, SYN, URG
 from dnsproxy.rules.checks import Outcome
-from dnsproxy.rules.fields import Check
+from dnsproxy.rules.ports import Check
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Hashable

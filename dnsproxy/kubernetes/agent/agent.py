@@ -45,8 +45,7 @@ from dnsproxy.kubernetes.api.events import Recorder
 from dnsproxy.kubernetes.chart import cni_gate
 from dnsproxy.linux import ipvs, veths
 from dnsproxy.rules.compiled import Destination
-from dnsproxy.rules.documents import MAX_ENDPOINT_NAME
-from dnsproxy.rules.endpoints import HOST_KEY, Endpoint, ManagedInterface
+from dnsproxy.rules.endpoints import HOST_KEY, MAX_ENDPOINT_NAME, Endpoint, ManagedInterface
 from dnsproxy.sources.source import Contribution, DaemonServices, PluginRefusal, Publish, memo_key
 from dnsproxy.util.waiting import first
 from dnsproxy.wire.addresses import DNS_PORT, to_text

@@ -9,7 +9,7 @@ from dnsproxy.kubernetes.agent import objects
 from dnsproxy.kubernetes.agent.objects import CLUSTER_LABEL, NAMESPACE_LABELS, Service
 from dnsproxy.kubernetes.api.client import Client, Json, Resource
 from dnsproxy.kubernetes.api.watch import Watch
-from dnsproxy.rules.documents import CLUSTER_VERSION
+from dnsproxy.sources.documents.documents import CLUSTER_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Mapping

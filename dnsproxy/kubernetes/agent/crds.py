@@ -14,9 +14,9 @@ import yaml
 
 from dnsproxy.kubernetes.agent.cluster import CIDR_GROUPS, POLICIES
 from dnsproxy.kubernetes.api.crd import ANYTHING, custom_resource, schema_of
-from dnsproxy.rules.cilium import CiliumRule
-from dnsproxy.rules.documents import EgressPolicySpec
-from dnsproxy.rules.fields import Selector
+from dnsproxy.sources.documents.cilium import CiliumRule
+from dnsproxy.sources.documents.documents import EgressPolicySpec
+from dnsproxy.sources.documents.fields import Selector
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

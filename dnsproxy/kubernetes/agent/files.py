@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.kubernetes.agent import objects
-from dnsproxy.rules import documents
-from dnsproxy.rules.manifests import unrelated
+from dnsproxy.sources.documents import documents
+from dnsproxy.sources.documents.manifests import unrelated
 from dnsproxy.util.yaml.yamldoc import flat, parse_all
 
 if TYPE_CHECKING:

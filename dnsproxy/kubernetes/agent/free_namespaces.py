@@ -17,8 +17,7 @@ from dnsproxy.rules.statements import ENDPOINT_LABEL, NAMESPACE_LABEL, holds, la
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from dnsproxy.rules.fields import Requirement
-    from dnsproxy.rules.statements import Statement
+    from dnsproxy.rules.statements import LabelRequirement, Statement
 
 _NOT_OF_PODS: Final = CLIENT_LABEL, ENDPOINT_LABEL, HOST_LABEL
 
@@ -49,7 +48,7 @@ class FreeNamespaces:
     def _judge(
         self, namespaces: Mapping[str, Mapping[str, str]], refusing: Iterable[Statement]
     ) -> Iterator[tuple[str, _Verdict]]:
-        selectors: dict[str | None, list[list[Requirement]]] = {}  # by namespace; None has those for all
+        selectors: dict[str | None, list[list[LabelRequirement]]] = {}  # by namespace; None has those for all
         for statement in refusing:
             if statement.clients is None:
                 terms = [term for term in statement.requirements if _is_same_for_all_pods(term.key)]

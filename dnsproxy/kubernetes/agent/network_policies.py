@@ -12,7 +12,7 @@ from dnsproxy.kubernetes.agent import objects
 from dnsproxy.kubernetes.agent.cluster import PODS
 from dnsproxy.kubernetes.agent.selectors import matches
 from dnsproxy.kubernetes.api.client import Resource
-from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.rules.ports import PROTOCOLS
 from dnsproxy.rules.statements import Term
 from dnsproxy.sources.source import PluginRefusal, Workload
 from dnsproxy.wire.addresses import inside, to_text

@@ -8,8 +8,8 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.kubernetes.api.events import Reference
-from dnsproxy.rules import spelling
-from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.rules.ports import PROTOCOLS
+from dnsproxy.sources.documents import spelling
 from dnsproxy.util.sharing import share
 from dnsproxy.wire import addresses
 

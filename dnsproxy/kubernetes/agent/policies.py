@@ -18,13 +18,15 @@ from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.kubernetes.agent import label_values, reader
 from dnsproxy.kubernetes.agent.peers import NEVER
 from dnsproxy.kubernetes.agent.selectors import ExposedPorts, Part
-from dnsproxy.rules import documents, spelling
-from dnsproxy.rules.cilium import CiliumNetworkPolicy
+from dnsproxy.rules.annotation_keys import MODE_ANNOTATION
 from dnsproxy.rules.endpoints import Endpoint, built_in_host
-from dnsproxy.rules.fields import EVERY_PORT, MAX_RANGE, MODE_ANNOTATION, PortRange, Selector
 from dnsproxy.rules.peers import ANYONE, Access, Rule
+from dnsproxy.rules.ports import EVERY_PORT, MAX_RANGE, PortRange
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.statements import NAMESPACE_LABEL, Statement, labels_of
+from dnsproxy.sources.documents import documents, spelling
+from dnsproxy.sources.documents.cilium import CiliumNetworkPolicy
+from dnsproxy.sources.documents.fields import Selector
 from dnsproxy.util.yaml.yamldoc import Document, check
 
 if TYPE_CHECKING:

@@ -35,18 +35,25 @@ from dnsproxy.kubernetes.agent.selectors import (
     terms_of,
 )
 from dnsproxy.kubernetes.agent.translated import follow_to_node
-from dnsproxy.rules.cilium import CiliumNetworkPolicy, CiliumRule, EgressPeers, EgressRule, PortProtocol
-from dnsproxy.rules.cilium_reader import CiliumReader
-from dnsproxy.rules.documents import EgressPolicy
-from dnsproxy.rules.fields import EVERY_PORT, SET_ANNOTATION, PortRange, Selector
+from dnsproxy.rules.annotation_keys import SET_ANNOTATION
 from dnsproxy.rules.grants import Grant, only_tcp, with_web_checks
 from dnsproxy.rules.groups import PRIVATE, Group
-from dnsproxy.rules.native_reader import native_statement
 from dnsproxy.rules.pattern import Pattern, match_pattern
 from dnsproxy.rules.peers import ENTITIES, NOBODY, Access, Peers, Rule
-from dnsproxy.rules.ports import by_protocol, ranges_of
+from dnsproxy.rules.ports import EVERY_PORT, PortRange, by_protocol, ranges_of
 from dnsproxy.rules.private_addresses import LOCAL_NETWORKS
 from dnsproxy.rules.statements import NAMESPACE_LABEL, Statement, Term
+from dnsproxy.sources.documents.cilium import (
+    CiliumNetworkPolicy,
+    CiliumRule,
+    EgressPeers,
+    EgressRule,
+    PortProtocol,
+)
+from dnsproxy.sources.documents.cilium_reader import CiliumReader
+from dnsproxy.sources.documents.documents import EgressPolicy
+from dnsproxy.sources.documents.fields import Selector
+from dnsproxy.sources.documents.native_reader import native_statement
 from dnsproxy.util import spans
 from dnsproxy.util.spans import address_spans
 from dnsproxy.util.yaml.yamldoc import CamelModel, Path, check
@@ -55,7 +62,7 @@ from dnsproxy.wire import names
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from dnsproxy.rules.documents import Object
+    from dnsproxy.sources.documents.documents import Object
 
 ANYWHERE: Final = tuple(map(ip_network, ("0.0.0.0/0", "::/0")))
 FEW_SERVICES: Final = 32  # entries of one policy that have sets of their own; more share them by their ports

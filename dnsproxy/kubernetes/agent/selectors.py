@@ -13,7 +13,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from dnsproxy.kubernetes.agent.objects import NamedPort
-    from dnsproxy.rules.fields import PortRange, Selector
+    from dnsproxy.rules.ports import PortRange
+    from dnsproxy.sources.documents.fields import Selector
     from dnsproxy.wire.addresses import Network
 
 Terms: TypeAlias = tuple[Term, ...]

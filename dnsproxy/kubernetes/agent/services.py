@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from dnsproxy.kubernetes.agent.cluster import Cluster
     from dnsproxy.kubernetes.agent.objects import Backends, NamedPort, Service
     from dnsproxy.kubernetes.agent.selectors import NamedServices
-    from dnsproxy.rules.fields import PortRange
+    from dnsproxy.rules.ports import PortRange
 
 MAX_ALIASES: Final = 4  # ExternalName Services in a row; they may form a loop
 

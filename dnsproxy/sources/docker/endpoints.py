@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.errors import Problem
 from dnsproxy.rules.containers import NAME, POLICY, SOURCE
-from dnsproxy.rules.documents import MAX_ENDPOINT_NAME
-from dnsproxy.rules.endpoints import Endpoint, ManagedInterface
+from dnsproxy.rules.endpoints import MAX_ENDPOINT_NAME, Endpoint, ManagedInterface
 from dnsproxy.rules.groups import Group
 from dnsproxy.sources.docker import hosts, labels, networks
 from dnsproxy.sources.source import Contribution

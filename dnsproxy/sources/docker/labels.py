@@ -8,10 +8,11 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.errors import DocumentError
-from dnsproxy.rules import containers, documents, spelling
+from dnsproxy.rules import containers
 from dnsproxy.rules.containers import ALLOW, CHECK_NAMES, DENY, DENY_PLACE, MODE, PLACE, SOURCE, split
-from dnsproxy.rules.readers import statements
 from dnsproxy.sources.docker.hosts import with_fixed_names
+from dnsproxy.sources.documents import documents, spelling
+from dnsproxy.sources.documents.readers import statements
 from dnsproxy.util.yaml.yamldoc import Document, check, parse
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Any, Final
 
-from dnsproxy.rules import spelling
-from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.rules.ports import PROTOCOLS
+from dnsproxy.sources.documents import spelling
 from dnsproxy.wire.addresses import from_text
 
 if TYPE_CHECKING:

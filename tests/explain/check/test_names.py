@@ -4,7 +4,7 @@ import pytest
 from helpers.router.home import ENDPOINTS, native
 
 from dnsproxy.explain.check.names import near_rule
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire import names
 
 

@@ -4,8 +4,8 @@ import pytest
 from helpers.router.home import ENDPOINTS, RED, cilium, dns_rule, document, native
 
 from dnsproxy.explain.check import query_limits
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.query_limits import QueryLimits
+from dnsproxy.sources.documents.loading import load
 
 EVERY_NAME = dns_rule(names="*", toEndpoints=[{"matchLabels": {"k8s-app": "kube-dns"}}])
 RESOLVES_ALL = "connections are restricted, but every name is resolved"

@@ -5,7 +5,7 @@ from helpers.router.home import document, native
 
 from dnsproxy.explain.entries import left_out, saving
 from dnsproxy.explain.entries.proposal import Proposal
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 CI = document("Endpoint", "ci", addresses=["10.1.0.5"])
 

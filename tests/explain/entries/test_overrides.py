@@ -4,7 +4,7 @@ import pytest
 from helpers.router.home import ENDPOINTS, document
 
 from dnsproxy.explain.entries import overrides
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 
 def policy(name, app=None, **spec):

@@ -3,7 +3,7 @@
 from socket import IPPROTO_TCP, IPPROTO_UDP
 
 from dnsproxy.explain.entries.proposal import Blocked, propose
-from dnsproxy.rules.fields import Check
+from dnsproxy.rules.ports import Check
 
 CHECKED = {443: [Check.TLS]}
 

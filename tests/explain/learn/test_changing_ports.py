@@ -4,7 +4,7 @@ import pytest
 from helpers.router.local_programs import documents
 
 from dnsproxy.explain.learn import changing_ports, learn
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 
 @pytest.mark.parametrize(

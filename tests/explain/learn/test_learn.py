@@ -29,7 +29,7 @@ from dnsproxy.explain.learn.learn import (
     numerous_entries,
 )
 from dnsproxy.observe.refused import RefusedConnections
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text
 from dnsproxy.wire.refused import Refused

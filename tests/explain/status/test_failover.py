@@ -8,7 +8,7 @@ from helpers.commands.admin_world import World
 
 from dnsproxy import config
 from dnsproxy.explain.status import failover
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire.refused import Refused
 
 

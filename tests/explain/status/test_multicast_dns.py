@@ -5,7 +5,7 @@ from helpers.router.home import document
 
 from dnsproxy.explain.status import multicast_dns
 from dnsproxy.linux import avahi
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 CLIENT = document("Endpoint", "client", addresses=["10.1.0.5"])
 UNIT = document("Endpoint", "avahi", units=[avahi.UNIT])

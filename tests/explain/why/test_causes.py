@@ -13,8 +13,8 @@ from dnsproxy.explain.why.facts import Facts, MissedSet, Reply, Shortage, freedo
 from dnsproxy.explain.why.surroundings import Obstacle
 from dnsproxy.explain.why.targets import Target, read_client, read_target
 from dnsproxy.proxy.budget import USED_UP
-from dnsproxy.rules.fields import Check
-from dnsproxy.rules.loading import load
+from dnsproxy.rules.ports import Check
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire.addresses import from_text as address
 from dnsproxy.wire.names import from_text as name
 

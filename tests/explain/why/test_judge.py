@@ -7,7 +7,7 @@ from helpers.commands.answers import by_policy
 
 from dnsproxy.explain.why.targets import read_target
 from dnsproxy.rules.endpoints import Endpoint
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 
 DOCUMENTS = """
 apiVersion: dnsproxy/v1

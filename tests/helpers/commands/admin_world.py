@@ -29,8 +29,8 @@ from dnsproxy.observe.querylog import Fan, Ring
 from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.observe.sampling import SampledExchange
 from dnsproxy.proxy.upstream.servers import Server
+from dnsproxy.sources.clients.machines import Machines
 from dnsproxy.sources.files import Loaded
-from dnsproxy.sources.machines import Machines
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.util.histogram import Histogram
 from dnsproxy.wire import addresses, names

@@ -6,7 +6,7 @@ from collections import Counter
 from dnsproxy.firewall.name_checks.segment import ACK, SYN
 from dnsproxy.firewall.name_checks.table import Limits, Packet, Table
 from dnsproxy.rules.checks import Outcome
-from dnsproxy.rules.fields import Check
+from dnsproxy.rules.ports import Check
 from helpers.engine.tls_hello import hello
 
 SERVER = bytes([198, 51, 100, 1])

@@ -9,8 +9,8 @@ from dnsproxy.namemanager.plan import Plan, _elements
 from dnsproxy.proxy.exchange import Exchange
 from dnsproxy.proxy.upstream.flights import Flights
 from dnsproxy.proxy.upstream.servers import Routes
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire.names import from_text
 
 BOUNDS = {

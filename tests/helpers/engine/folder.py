@@ -1,7 +1,7 @@
 """Policy files that are loaded as a reload does it."""
 
-from dnsproxy.rules.loading import load
-from dnsproxy.rules.parsing import FileParser
+from dnsproxy.sources.documents.loading import load
+from dnsproxy.sources.documents.parsing import FileParser
 from dnsproxy.util.yaml.yamlparse import Budget
 
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dnsproxy.errors import DocumentError
-from dnsproxy.rules import loading
+from dnsproxy.sources.documents import loading
 from dnsproxy.wire import names
 
 NAMES = "a.test", "x.a.test", "y.x.a.test"

@@ -16,8 +16,9 @@ from dnsproxy.explain.entries.versions import PolicyVersions
 from dnsproxy.explain.why.why import why
 from dnsproxy.linux import neighbours, routes
 from dnsproxy.rules.clients import from_text
-from dnsproxy.rules.whereabouts import Link
-from dnsproxy.sources import inputs, machines, sightings
+from dnsproxy.sources import inputs
+from dnsproxy.sources.clients import machines, sightings
+from dnsproxy.sources.clients.whereabouts import Link
 from dnsproxy.sources.files import load_documents
 from dnsproxy.sources.grants import AUDIT
 from dnsproxy.sources.rulebook import Rulebook

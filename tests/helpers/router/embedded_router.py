@@ -14,7 +14,7 @@ from dnsproxy import config
 from dnsproxy.daemon import app
 from dnsproxy.demo.lab import Lab
 from dnsproxy.rules.endpoints import Endpoint
-from dnsproxy.rules.loading import load
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.sources.source import Contribution, FixedSource
 from helpers.patience import PATIENCE
 from helpers.router.firewall_world import Server, ask, without_owner

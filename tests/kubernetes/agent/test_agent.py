@@ -18,11 +18,11 @@ from dnsproxy.kubernetes.agent.cluster import CIDR_GROUPS, PODS, POLICIES, SLICE
 from dnsproxy.kubernetes.api.client import Resource
 from dnsproxy.linux.veths import Veth
 from dnsproxy.proxy.records.seen import Seen
-from dnsproxy.rules import documents
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.endpoints import EndpointTable, built_in_host
 from dnsproxy.rules.policy import Policy
 from dnsproxy.rules.resolvers import Via
+from dnsproxy.sources.documents import documents
 from dnsproxy.sources.files import no_documents
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.sources.source import DaemonServices

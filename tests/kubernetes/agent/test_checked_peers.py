@@ -5,7 +5,7 @@ from helpers.pods.cluster_world import CLIENT, World
 from dnsproxy.kubernetes.agent.policies import Policies
 from dnsproxy.rules import checks
 from dnsproxy.rules.compiled import Destination, Flow
-from dnsproxy.rules.fields import Check
+from dnsproxy.rules.ports import Check
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text
 

@@ -2,7 +2,7 @@
 
 from helpers.pods.cluster_world import World
 
-from dnsproxy.rules import unmatched
+from dnsproxy.sources.documents import unmatched
 
 
 def test_the_policy_applies_and_status_has_the_error():

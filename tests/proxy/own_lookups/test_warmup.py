@@ -11,8 +11,8 @@ from helpers.pods.fake_cluster import background
 from dnsproxy.proxy.own_lookups.lookup import query
 from dnsproxy.proxy.own_lookups.warmup import WarmUp, address_of, exact_names
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire import names
 
 NAME = names.from_text("git.example")

@@ -6,9 +6,9 @@ from dnsproxy.proxy.records import workloads
 from dnsproxy.proxy.records.retention import KEPT
 from dnsproxy.proxy.records.seen import LOOK, Seen
 from dnsproxy.rules.endpoints import Endpoint
-from dnsproxy.rules.loading import load
 from dnsproxy.rules.policy import Grants, Verdict
 from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.documents.loading import load
 from dnsproxy.wire.names import from_text
 
 AUDITED = Verdict(False, None, "no rule allows this name", Grants(), cnames=False, audited=True)
