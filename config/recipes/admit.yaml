@@ -1,4 +1,4 @@
-# The policy of "Admit a DynDNS name" in docs/sets.md. Its sets are in admit.nft. Put in your name.
+# The policy of "Admit a DynDNS name" in docs/sets-recipes.md. Its sets are in admit.nft. Put in your name.
 #
 # Over IPv6, this admits the one address of the name, and no machine behind that router. A host with privacy extensions
 # publishes its stable address but connects from a temporary one, so use `ssh -4` or `ssh -b STABLE_ADDRESS` there.

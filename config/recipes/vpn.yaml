@@ -1,4 +1,4 @@
-# The policy of "Route some names through a VPN" in docs/sets.md. Its sets are in vpn.nft.
+# The policy of "Route some names through a VPN" in docs/sets-recipes.md. Its sets are in vpn.nft.
 # Put in your network and your names, and read vpn-direct.yaml before you add this file.
 #
 # The policy is in long form, because only a selector can leave machines out. It selects all endpoints but those with

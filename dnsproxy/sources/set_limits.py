@@ -34,7 +34,9 @@ if TYPE_CHECKING:
     from dnsproxy.rules.policy import Policy
 
 _FILLERS_SHOWN: Final = 10
-_ADD_TWINS: Final = 'add the lines from "Enforce ports" in docs/sets.md to your rules, and load them'
+_ADD_TWINS: Final = (
+    'add the lines from "Enforce ports" in docs/sets-reference.md to your rules, and load them'
+)
 _MAY_BE_OPEN: Final = (
     "not enforced here: a set cannot hold all ports but these. To enforce this, write it in your own "
     "firewall rules, or set `firewall.inside` for clients, or `firewall.host` for this host"
@@ -155,7 +157,7 @@ def _port_denials(connections: Connections) -> Iterator[Rule]:
 def _about_denied_ports(opener: Grant) -> str:
     remedy = "give that entry its ports"
     if opener.ports is not None:
-        remedy = 'follow "Enforce ports" in docs/sets.md'
+        remedy = 'follow "Enforce ports" in docs/sets-reference.md'
     return (
         f"a set cannot hold all ports but these, so {opener.rule.text} in {opener.rule.place} would open "
         f"them: {remedy}, deny the whole network, or move this denial into your firewall rules"
@@ -187,7 +189,7 @@ def _about_wrong_name(sets: list[str], with_twins: list[str]) -> str:
         for meant in get_close_matches(written.name.removesuffix(TWIN_SUFFIX), of_table, n=1, cutoff=0.8):
             return (
                 f"{written} gets no ports, and may be a mistake: name {of_table[meant]} instead. "
-                'If you do mean another set, follow "Enforce ports" in docs/sets.md'
+                'If you do mean another set, follow "Enforce ports" in docs/sets-reference.md'
             )
     return ""
 

@@ -10,7 +10,7 @@ import sys
 import pytest
 import yaml
 from helpers.commands.answers import messages
-from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block, blocks
+from helpers.guides.sets_guide import ADMIT, CONTAINER, RECIPES, RELEASED, RESTRICT, VPN, block, blocks
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 from helpers.router.firewall_world import control_group
@@ -34,7 +34,7 @@ covered.video A 198.51.101.7
 *.house AAAA {TODAY}5
 *.house AAAA {TOMORROW}5
 """
-both_guides = pytest.mark.parametrize("guide", [GUIDE, RELEASED], ids=["today", "0.5.0"])
+both_guides = pytest.mark.parametrize("guide", [RECIPES, RELEASED], ids=["today", "0.5.0"])
 
 
 @pytest.fixture
@@ -54,11 +54,11 @@ def load(site, rules):
     site.router.run("nft", "-f", "-", stdin=f"flush ruleset\n{rules}")
 
 
-def set_up(site, recipe, *listen, guide=GUIDE):
+def set_up(site, recipe, *listen, guide=RECIPES):
     settings = yaml.safe_load(block("Set up", "yaml", RELEASED))
     settings["listen"] += listen
     if recipe == CONTAINER:
-        settings["sets"] = {"with_ports": re.findall(r'`"([46]#inet#jobs#\w+)"`', GUIDE.read_text())}
+        settings["sets"] = {"with_ports": re.findall(r'`"([46]#inet#jobs#\w+)"`', RECIPES.read_text())}
     site.write(block(recipe, "yaml", guide), **settings)
     (site.policies / "endpoints.yaml").unlink()
     load(site, block(recipe, "nft", guide))
@@ -279,7 +279,7 @@ def test_route_names_through_a_vpn(site, guide):
     assert [reaches(site.client, address) for address in routed + others] == [False] * 3 + [True] * 2
     why = said(site, "why", "video.example.com:7", "-e", "10.1.0.5")
     # The policy of the older recipe has no `mode: sets`, so its answer speaks of the sets.
-    assert ("cannot tell whether your firewall rules do" if guide == GUIDE else "rules decide") in why
+    assert ("cannot tell whether your firewall rules do" if guide == RECIPES else "rules decide") in why
 
 
 def test_the_vpn_recipe_denies_the_names_by_which_devices_switch_to_encrypted_dns(site):

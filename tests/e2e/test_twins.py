@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 import yaml
-from helpers.guides.sets_guide import GUIDE, blocks
+from helpers.guides.sets_guide import REFERENCE, blocks
 from helpers.patience import wait_for
 from helpers.router.restricted_host import ADDRESSES, ALL, SETS, WEB, restricted_host
 from helpers.router.shipped_rules import FILE, carries_data
@@ -186,7 +186,7 @@ def test_the_rules_of_the_last_release_work_as_before_until_the_user_switches():
         for command in "check", "doctor":
             said = host.dnsproxy(command)[1]
             assert "the ports of this and other entries are ignored" in said
-            assert '"Enforce ports" in docs/sets.md' in said
+            assert '"Enforce ports" in docs/sets-reference.md' in said
 
         with host.connection(ONE, 443) as connection:
             declarations, rules = blocks("Enforce ports", "nft")
@@ -256,7 +256,7 @@ def test_a_network_in_a_twin_is_told_to_take_a_rule_of_its_own(host):
     host.load(only_sets.replace(declaration, f"{declaration} {network}"))
     wait_for(lambda: "a rule of its own" in host.dnsproxy("status")[1], "the finding")
     rule = re.search("such as `(ip daddr .*?)`", host.dnsproxy("status")[1])[1]
-    assert f"`{rule}`" in GUIDE.read_text()
+    assert f"`{rule}`" in REFERENCE.read_text()
 
     mended = host.rules.replace("# ip daddr 192.168.1.0/24 accept", rule.replace("192.0.2", "198.51.101"))
     host.machine.run("nft", "delete table inet allowlist")

@@ -8,7 +8,17 @@ from types import SimpleNamespace
 
 import pytest
 import yaml
-from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block, blocks
+from helpers.guides.sets_guide import (
+    ADMIT,
+    CONTAINER,
+    HOST_CHAINS,
+    RECIPES,
+    RELEASED,
+    RESTRICT,
+    VPN,
+    block,
+    blocks,
+)
 
 from dnsproxy.firewall import rule_lines
 from dnsproxy.install import engines, installed, resolver_steps, service, sets_setup, setups
@@ -212,9 +222,9 @@ def test_a_recipe_after_each_use_restricts_nobody(run, tmp_path, recipe, use):
 @pytest.mark.parametrize(
     ("recipe", "guide", "stopped"),
     [
-        (VPN, GUIDE, ()),
-        (ADMIT, GUIDE, ()),
-        (CONTAINER, GUIDE, ("router",)),
+        (VPN, RECIPES, ()),
+        (ADMIT, RECIPES, ()),
+        (CONTAINER, RECIPES, ("router",)),
         (VPN, RELEASED, ("router",)),
         (ADMIT, RELEASED, ("host", "sets")),
         (RESTRICT, RELEASED, OF_LOCAL_PROGRAMS),
@@ -355,7 +365,7 @@ def test_the_file_of_rules_has_the_lines_that_an_own_table_gets():
     (sets,) = rule_lines.by_table(sets_setup.SETS).values()
     for_table, for_dns = rule_lines.for_table(sets, 53).values()
     advised = *rule_lines.exceptions_of_host("inet"), *rule_lines.judging_by_name([])
-    for line in *for_table, *for_dns, *advised, *block(RESTRICT, "nft").splitlines():
+    for line in *for_table, *for_dns, *advised, *HOST_CHAINS.splitlines():
         # The file spreads each chain over several lines, and has its own names for the base chains.
         for statement in re.sub(r"^chain \w+ \{|#.*", "", line).split(";"):
             assert statement.strip() in template

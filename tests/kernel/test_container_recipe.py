@@ -1,4 +1,4 @@
-"""The rules of "Restrict a container" in docs/sets.md, on a real bridge."""
+"""The rules of "Restrict a container" in docs/sets-recipes.md, on a real bridge."""
 
 from pathlib import Path
 

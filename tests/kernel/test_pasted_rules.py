@@ -5,7 +5,18 @@ import socket
 from functools import partial
 
 import pytest
-from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, NETWORK, RESTRICT, VPN, block, blocks
+from helpers.guides.sets_guide import (
+    ADMIT,
+    ADMIT_QUERIES,
+    CONTAINER,
+    GUIDE,
+    HOST_CHAINS,
+    NETWORK,
+    NETWORK_CHAIN,
+    VPN,
+    block,
+    blocks,
+)
 from helpers.patience import wait_for
 from helpers.router import sites
 from helpers.router.home import connects
@@ -49,7 +60,8 @@ table inet probe {
 	chain forward { type filter hook forward priority 500; tcp dport 22 counter; }
 }
 """
-SETS, ACCEPTS = blocks("If you have a firewall already", "nft")
+SETS = block("The sets", "nft")
+ACCEPTS = block("If your chains refuse the rest already", "nft")
 TWINS, ACCEPTS_OF_TWINS = blocks("Enforce ports", "nft")
 FOR_NETWORK = block(NETWORK, "nft").replace("lan0", "client")
 
@@ -68,12 +80,13 @@ def in_chain(name, lines, sender=""):
 
 
 FOR_TABLE, FOR_DNS = printed_by_init()
-OWN_TABLE = in_table(f"{FOR_TABLE}\n{block(RESTRICT, 'nft')}")
-OWN_NETWORK = OWN_TABLE + FOR_NETWORK.replace("allowlist", "filter")
+OWN_TABLE = in_table(f"{FOR_TABLE}\n{HOST_CHAINS}")
+OWN_NETWORK = OWN_TABLE + in_table(NETWORK_CHAIN.replace("lan0", "client"))
 ALL_ACCEPTS = ACCEPTS + ACCEPTS_OF_TWINS
 # These are added to a chain of the user's, as the text around them says. All others leave those chains alone.
 FOR_CHAINS = {
     "accepts for the host": in_table(SETS + TWINS) + in_chain("output", f"{ALL_ACCEPTS}{FOR_DNS}"),
+    "the network's queries": in_chain("input", ADMIT_QUERIES.replace("lan0", "client")),
     "accepts for a network": in_table(SETS + TWINS) + in_chain("forward", ALL_ACCEPTS, 'iifname "client"'),
 }
 PASTED = {
@@ -131,6 +144,14 @@ def test_each_block_of_the_manual_is_tried_here():
                 assert line.partition("#")[0].strip() in tried, page
 
 
+def test_the_guide_explains_the_lines_that_init_prints(site):
+    def as_loaded(lines):
+        site.router.run("nft", "-f", "-", stdin=f"flush ruleset\n{in_table(lines)}")
+        return site.router.run("nft", "list ruleset").stdout
+
+    assert as_loaded(SETS) == as_loaded(FOR_TABLE)
+
+
 def test_the_probes_see_the_hole_that_a_chain_without_our_prefix_opens(site):
     load(site, DEBIAN + OWN_NETWORK.replace("dnsproxy_forward", "forward"), [KEPT, KEPT6])
     assert reached_from_outside(site) == list(CLIENT)
@@ -162,7 +183,7 @@ def test_the_host_and_its_network_reach_only_the_sets(site, rules):
 
 
 def test_a_chain_that_drops_the_rest_needs_only_the_lines_for_dns_and_the_jump(site):
-    by_name = block(RESTRICT, "nft").partition("chain dnsproxy_output")[0]
+    by_name = HOST_CHAINS.partition("chain dnsproxy_output")[0]
     strict = DEBIAN.replace("ct state new,established", "ct state established")
     own_rules = in_chain("output", f"{FOR_DNS}\njump dnsproxy_by_name")
     load(site, strict + in_table(f"{FOR_TABLE}\n{by_name}") + own_rules, [KEPT, KEPT6])

@@ -103,7 +103,7 @@ def test_the_error_for_a_bare_list_has_a_policy_that_works(head):
 def test_a_file_of_dnsmasq_gets_a_note(tmp_path):
     (tmp_path / "vpn.conf").write_text("# VPN\nnftset=/video.example.com/4#inet#fw4#vpn\n")
     selection = folder.named([tmp_path])
-    assert "sets.md" in selection.notes[0].message
+    assert "sets-recipes.md" in selection.notes[0].message
     assert not selection.missing
 
 

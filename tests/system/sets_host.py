@@ -1,11 +1,11 @@
-"""The machine on which the tests follow docs/sets.md: with the package, real systemd, and DHCP."""
+"""The machine on which the tests follow the pages on sets: with the package, real systemd, and DHCP."""
 
 import re
 import sys
 from pathlib import Path
 
 import trustme
-from helpers.guides.sets_guide import block
+from helpers.guides.sets_guide import block, page_with
 from system import packages
 from system.box import wait_for
 from system.containers import fetch
@@ -103,12 +103,12 @@ class Host(Machine):
         assert self.reaches(*allowed, OTHER, SITES[OTHER]) == [True] * len(allowed) + [False, False]
 
     def step(self, heading, **placeholders):
-        return self.follow("sets.md", heading, **placeholders)
+        return self.follow(page_with(heading).name, heading, **placeholders)
 
     def start(self):
-        """Take steps 1 and 2, and do the usual work."""
+        """Start with the ready-made rules, point the machine at the proxy, and do the usual work."""
         before = self.sh(RESOLVER_FILES)
-        said = self.step("1. Start")
+        said = self.step("Start with a file of rules")
         assert "warning" not in said
         assert self.sh(RESOLVER_FILES) == before
         self.sh(commands_after("Then point this machine at the proxy", said))

@@ -43,7 +43,7 @@ def restrict(host):
     assert "dport 53 redirect" in host.sh("nft list table inet allowlist"), "the audit needs the redirect"
     host.step("4. List the names")
     host.save_policy("names", block(RESTRICT, "yaml"))
-    host.step("5. Load your rules")
+    host.step("Load the file of rules")
     host.assert_restricted(LISTED)
 
 
@@ -223,7 +223,7 @@ def test_the_policy_is_pruned(box):
     assert "no firewall is known to restrict" in " ".join(unused().split())
     assert watched() == 0, "no rules restrict the host yet"
 
-    host.step("5. Load your rules")
+    host.step("Load the file of rules")
     said = wait_for(lambda: "Last used" in (said := unused()) and said, "some watched time", 30)
     assert "*.cdn.example.com" in said
     assert LISTED not in said

@@ -1,4 +1,4 @@
-"""Machines without systemd: "Run it in the foreground" and "Add a network" of docs/sets.md, and a router."""
+"""Machines without systemd: "Run it in the foreground" of docs/sets-recipes.md, its network, and a router."""
 
 import re
 import shutil
@@ -14,7 +14,7 @@ import pytest
 import trustme
 from helpers.guides import readme
 from helpers.guides.guide_end import assert_ends_well
-from helpers.guides.sets_guide import NETWORK, block, blocks
+from helpers.guides.sets_guide import NETWORK, ONE_MACHINE, RECIPES, block, blocks, policy_for_ready_rules
 from system.box import require, wait_for
 from system.docker import Docker
 from system.image import RUN, TREE, project_image
@@ -118,7 +118,7 @@ def test_the_section_from_the_sets_to_the_way_back(host):
     wait_for(lambda: WAN in dnsproxy(host, "domains", "list"), "the address")
     wait_for(lambda: f"hostname=home.example.de&myip={WAN}" in host.log("provider"), "the update")
     mentioned = ["the previous servers are used"]
-    assert_ends_well("sets.md", lambda *words: dnsproxy(host, *words), host.log("daemon"), mentioned)
+    assert_ends_well(RECIPES.name, lambda *words: dnsproxy(host, *words), host.log("daemon"), mentioned)
 
     host.stop("daemon", "INT")
     start_daemon(host, START)  # resolv.conf now leads to the proxy itself.
@@ -153,7 +153,7 @@ def test_a_network_shares_the_sets_and_one_of_its_machines_gets_more_names(host)
         host.write(f"{CLONE}/config/host/policies.d/{name}.yaml", text)
         assert "are in effect" in dnsproxy(host, "reload")
 
-    of_network, of_laptop = blocks(NETWORK, "yaml")
+    of_network, of_laptop = map(policy_for_ready_rules, ("The policy", ONE_MACHINE))
     add_machines(host)
     follow(
         host, """rm config/host/*/dyndns.yaml; sed -i '/^listen/s/]/, "10.88.0.1:53"]/' config/host/*.yaml"""
@@ -172,12 +172,12 @@ def test_a_network_shares_the_sets_and_one_of_its_machines_gets_more_names(host)
     assert reached_by("desktop", GIT, SITES[GIT]) == [False, True], "the set is shared"
 
     (export,) = re.findall("export .*", REFUSE)
-    assert "laptop.yaml" in follow(host, f"{export}; {block(NETWORK, 'sh')}")
+    assert "laptop.yaml" in follow(host, f"{export}; {block(ONE_MACHINE, 'sh')}")
     assert reached_by("laptop", DOCS, SITES[OTHER]) == [True, False]
     assert reached_by("desktop", DOCS) == [False]
     assert "your firewall rules restrict" in dnsproxy(host, "status")
     mentioned = ["the previous servers are used"]
-    assert_ends_well("sets.md", lambda *words: dnsproxy(host, *words), host.log("daemon"), mentioned)
+    assert_ends_well(RECIPES.name, lambda *words: dnsproxy(host, *words), host.log("daemon"), mentioned)
 
 
 def test_a_router_restricts_a_device_without_systemd(host):

@@ -44,7 +44,7 @@ class FedoraHost(Host):
 
 def test_the_rules_outlive_a_flush_by_the_unit_of_nftables(box):
     host = FedoraHost(box)
-    said = host.step("1. Start")
+    said = host.step("Start with a file of rules")
     host.sh(commands_after("Then point this machine at the proxy", said))
     assert host.reaches(USUAL) == [True]
     host.sh(commands_after("Later", said).replace("reboot", ":"))
@@ -59,7 +59,7 @@ def test_the_rules_outlive_a_flush_by_the_unit_of_nftables(box):
     assert FEDORA_RULESET not in host.sh("dnsproxy doctor")
 
     host.write(FEDORA_RULESET, "# no rules yet\n")
-    host.step("5. Load your rules")
+    host.step("Load the file of rules")
     host.step("Add a recipe")
     host.reboot()
     host.sh("systemctl reload nftables")

@@ -35,7 +35,7 @@ def test_the_guide_for_sets(host):
     host.start()
     host.step("4. List the names")
     host.save_policy("names", blocks(RESTRICT, "yaml")[0])
-    host.step("5. Load your rules")
+    host.step("Load the file of rules")
     host.assert_restricted(LISTED, MATCHED, USUAL)
     host.assert_ends_well("sets.md")
     host.sh("systemctl enable nftables")

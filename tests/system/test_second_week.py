@@ -122,7 +122,7 @@ def live_the_first_day(host):
     host.step("4. List the names")
     host.save_policy("names", block(RESTRICT, "yaml"))
     host.sh(f"sed -i '/ip daddr @allowed4 /a {MY_RULE}' /etc/dnsproxy-rules.nft")
-    host.step("5. Load your rules")
+    host.step("Load the file of rules")
     ask_admin(host, f"POST /v1/policy/draft?endpoint=host&target={LATER}")
     assert LATER in host.sh("cat /var/lib/dnsproxy/saved.d/*")
     host.assert_restricted(LISTED, MATCHED, USUAL, LATER)
@@ -201,7 +201,7 @@ def move_in(host):
     host.lift_spacing_of_updates()
     host.follow("operations.md", "Restore")
     policies = host.sh("grep -r . /etc/dnsproxy/policies.d")
-    host.sh(commands_after("Then point this machine at the proxy", host.step("1. Start")))
+    host.sh(commands_after("Then point this machine at the proxy", host.step("Start with a file of rules")))
     host.init("dyndns --fqdn home.example.de")
     host.sh("systemctl enable --now dnsproxy-rules; dnsproxy doctor")
     assert host.sh("grep -r . /etc/dnsproxy/policies.d") == policies

@@ -1,9 +1,19 @@
-"""docs/sets.md, command for command: with the package, under real systemd, in a network with DHCP."""
+"""docs/sets-recipes.md, command for command: with the package, under real systemd, and with DHCP."""
 
 import re
 
 import pytest
-from helpers.guides.sets_guide import ADMIT, GUIDE, NETWORK, RESTRICT, VPN, block, blocks
+from helpers.guides.sets_guide import (
+    ADMIT,
+    GUIDE,
+    NETWORK,
+    ONE_MACHINE,
+    RESTRICT,
+    VPN,
+    block,
+    blocks,
+    policy_for_ready_rules,
+)
 from system import packages
 from system.box import wait_for
 from system.sets_host import (
@@ -37,7 +47,8 @@ def test_the_guide_from_the_package_to_its_removal(box):
     host = Host(box)
     before = host.sh(RESOLVER_FILES)
     later = commands_after("Later", host.start())
-    of_guide = "".join(blocks(RESTRICT, "sh")).replace('"$ruleset"', "/etc/nftables.conf")
+    of_guide = "".join(blocks(RESTRICT, "sh") + blocks("4. List the names", "sh"))
+    of_guide = of_guide.replace('"$ruleset"', "/etc/nftables.conf")
     for command in later.splitlines():
         if not command.startswith("  reboot"):  # The guide has that one in a sentence.
             assert command.partition("   #")[0].strip() + "\n" in of_guide
@@ -48,7 +59,7 @@ def test_the_guide_from_the_package_to_its_removal(box):
     wait_for(lambda: f"myip={WAN}" in box.log("provider"), "the first update", 60)
     host.step("4. List the names")
     host.save_policy("names", NATIVE)
-    host.step("5. Load your rules", **{"systemctl enable --now dnsproxy-rules": SESSION})
+    host.step("Load the file of rules", **{"systemctl enable --now dnsproxy-rules": SESSION})
     host.assert_restricted(LISTED, MATCHED, USUAL)
     host.assert_ends_well("sets.md")
 
@@ -116,7 +127,7 @@ def test_a_dhcp_client_leaves_resolv_conf_alone_until_the_undo(box, client):
     host = Host(box, client)
     host.start()
     host.step("4. List the names")
-    host.step("5. Load your rules")
+    host.step("Load the file of rules")
     host.reboot()
     host.assert_restricted(USUAL)
     assert host.sh("grep ^nameserver /etc/resolv.conf") == "nameserver 127.0.0.1\n"
@@ -150,7 +161,7 @@ def test_the_recipes_beside_other_uses(box, order):
         elif use == "sets":
             host.start()
             host.step("4. List the names")
-            host.step("5. Load your rules")
+            host.step("Load the file of rules")
         else:
             host.sh("dnsproxy init host --now")
             assert host.reaches(USUAL) == [True]
@@ -170,8 +181,8 @@ def test_a_network_shares_the_sets_of_a_learned_host(box):
     host = Host(box)
     host.start()
     host.step("4. List the names")
-    host.step("5. Load your rules")
-    of_network, of_laptop = blocks(NETWORK, "yaml")
+    host.step("Load the file of rules")
+    of_network, of_laptop = map(policy_for_ready_rules, ("The policy", ONE_MACHINE))
 
     host.sh(f"""
         sed -i 's/"127.0.0.1:53"/&, "{ROUTER}:53"/' /etc/dnsproxy/dnsproxy.yaml; systemctl restart dnsproxy
@@ -181,7 +192,7 @@ def test_a_network_shares_the_sets_of_a_learned_host(box):
     chain = block(NETWORK, "nft").replace("lan0", "lan")
     host.sh(f"cat >>/etc/dnsproxy-rules.nft <<'END'\n{chain}END\nsystemctl reload-or-restart dnsproxy-rules")
     host.save_policy("laptop", of_laptop.replace("10.88.0.5", "10.1.0.20").replace("git.example.com", VIDEO))
-    host.step("4. Give one machine more names", **{"docs.example.com": LATER})
+    host.step(ONE_MACHINE, **{"docs.example.com": LATER, "10.88.0.5": "10.1.0.20"})
 
     assert host.tv_reaches(LISTED, VIDEO, LATER, USUAL, SITES[OTHER]) == [True, True, True, False, False]
     host.assert_restricted(LISTED, USUAL)
@@ -194,7 +205,7 @@ def test_a_network_shares_the_sets_of_a_learned_host(box):
 @pytest.mark.release
 def test_only_the_first_step_and_a_recipe(box):
     host = Host(box)
-    host.step("1. Start")
+    host.step("Start with a file of rules")
     host.add_recipe(ADMIT, "admit")
     host.sh("nft -f /etc/nftables.conf")
     wait_for(lambda: "audit.yaml" in host.sh("dnsproxy status"), "the error")

@@ -15,7 +15,7 @@ import dns.query
 import yaml
 
 from dnsproxy.install import sets_setup, setups
-from helpers.guides.sets_guide import RESTRICT, block
+from helpers.guides.sets_guide import HOST_CHAINS
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 from helpers.router.firewall_world import control_group
@@ -50,7 +50,7 @@ def _own_table(site):
     sets = [text.replace("allowlist", "filter") for text in SETS]
     said, _, settings = _init(site, *(f"--set={text}" for text in sets))
     (for_table,) = (part.partition(":\n")[2] for part in said.split("\n\n") if part.startswith("Add"))
-    return f"table inet filter {{\n{for_table}\n{block(RESTRICT, 'nft')}}}\n", settings, sets
+    return f"table inet filter {{\n{for_table}\n{HOST_CHAINS}}}\n", settings, sets
 
 
 def _sample(_site):

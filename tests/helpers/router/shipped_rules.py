@@ -11,7 +11,7 @@ import yaml
 from dnsproxy.firewall import rule_lines
 from dnsproxy.install import sets_setup, setups
 from helpers import needs
-from helpers.guides.sets_guide import CONTAINER, RESTRICT, block
+from helpers.guides.sets_guide import CONTAINER, HOST_CHAINS, block
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 
@@ -37,7 +37,7 @@ def own_table():
     """Return a table with the lines that `init sets --set` prints, and those of the guide."""
     (sets,) = rule_lines.by_table(sets_setup.SETS).values()
     for_table, _ = map("\n".join, rule_lines.for_table(sets, 53).values())
-    return f"table inet allowlist {{\n{for_table}\n{block(RESTRICT, 'nft')}}}\n"
+    return f"table inet allowlist {{\n{for_table}\n{HOST_CHAINS}}}\n"
 
 
 HOST = Rules(FILE, "allowlist")
