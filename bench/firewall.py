@@ -13,7 +13,7 @@ import sys
 import time
 from typing import TYPE_CHECKING
 
-from dnsproxy.firewall.ruleset import wanted
+from dnsproxy.firewall.assembly import wanted
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets

@@ -18,8 +18,8 @@ from page import print_if_missed
 
 from dnsproxy.demo.lab import Lab
 from dnsproxy.firewall import usage
+from dnsproxy.firewall.assembly import wanted
 from dnsproxy.firewall.chains import ACCEPT
-from dnsproxy.firewall.ruleset import wanted
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.namemanager.elements import Element, endpoint_set, key_suffix
 from dnsproxy.namemanager.tracker import NOTES

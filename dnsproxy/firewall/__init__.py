@@ -2,7 +2,8 @@
 
 - The vocabulary: `chains.py`, `maps.py`, `marks.py` and `settings.py`. Sets and their elements are in
   `namemanager/elements.py`, since they exist without our firewall too.
-- The whole: `ruleset.py` joins the chains of `common.py` with each endpoint's part from `shares.py`.
+- The whole: `ruleset.py` has the value, and `assembly.py` makes it from the chains of `common.py` and each
+  endpoint's part from `shares.py`. `transactions.py` leads from one firewall to the next.
 - One endpoint: `endpoint.py` and `checks.py`; `compaction.py` and `capacity.py` deal with large policies.
 - Bringing DNS to the proxy: `intercept.py`, `transparent.py`, `disguise.py`, `arrivals.py` and `floods.py`.
 - Kinds of senders: `managed.py` and `ipvs.py` for pods and containers, and `units.py` for services and users.

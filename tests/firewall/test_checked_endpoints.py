@@ -1,9 +1,11 @@
 """When the shared chains for checked connections come and go."""
 
 from dnsproxy.firewall import checks, usage
+from dnsproxy.firewall.assembly import wanted
 from dnsproxy.firewall.chains import ACCEPT
-from dnsproxy.firewall.ruleset import Firewall, changes, wanted
+from dnsproxy.firewall.ruleset import Firewall
 from dnsproxy.firewall.settings import Settings
+from dnsproxy.firewall.transactions import changes
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.sources.documents.loading import load
 

@@ -10,11 +10,13 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dnsproxy.firewall import ruleset
+from dnsproxy.firewall.assembly import wanted
 from dnsproxy.firewall.chains import DROP, Chain, Hook, Lookup, Verdict
 from dnsproxy.firewall.common import STRANGER
-from dnsproxy.firewall.maps import DNS_MAPS, MACS, network_sets, owned
-from dnsproxy.firewall.ruleset import CLIENTS, Firewall, changes, differences, stages, wanted
+from dnsproxy.firewall.maps import CLIENTS, DNS_MAPS, MACS, disjoint, key_text, network_sets, owned
+from dnsproxy.firewall.ruleset import Firewall
 from dnsproxy.firewall.settings import Settings
+from dnsproxy.firewall.transactions import changes, differences, stages
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.peers import Access, Peers
 from dnsproxy.rules.ports import EVERY_PORT
@@ -32,7 +34,7 @@ REST = endpoint("rest", "0.0.0.0/0", "::/0")
 def leading(found):
     """Return the elements of the maps to endpoints as text -> chain."""
     return {
-        ruleset.key_text(name, key): chain
+        key_text(name, key): chain
         for name, elements in found.maps.items()
         if name not in DNS_MAPS.values()
         for key, chain in elements.items()
@@ -80,7 +82,7 @@ networks = st.integers(0, 8).flatmap(
 
 @given(st.sets(networks, min_size=1, max_size=12))
 def test_each_address_belongs_to_the_longest_prefix_that_has_it(prefixes):
-    found = ruleset.disjoint(owned(prefix, str(prefix)) for prefix in prefixes)
+    found = disjoint(owned(prefix, str(prefix)) for prefix in prefixes)
     for first_octet in range(256):
         address = ip_address(first_octet << 24)
         owners = [chain for (first, after), chain in found.items()
@@ -103,7 +105,7 @@ def test_each_address_belongs_to_the_longest_prefix_that_has_it(prefixes):
 )
 def test_networks_become_ranges_that_do_not_touch(networks, without, ranges):
     found = network_sets(to(*networks, without=without).peers)
-    assert [ruleset.key_text(name, key) for name, keys in found.items() for key in keys] == ranges
+    assert [key_text(name, key) for name, keys in found.items() for key in keys] == ranges
 
 
 def test_endpoints_with_the_same_networks_share_one_set():

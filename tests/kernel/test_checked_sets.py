@@ -7,7 +7,7 @@ from helpers.netns import network_namespace
 from helpers.router.firewall_world import without_owner, world
 
 from dnsproxy.firewall import ruleset
-from dnsproxy.firewall.ruleset import wanted
+from dnsproxy.firewall.assembly import wanted
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets

@@ -11,7 +11,7 @@ from helpers.patience import PATIENCE, soon, until
 from helpers.router.firewall_world import endpoint, force
 from helpers.router.home import document
 
-from dnsproxy.firewall.ruleset import wanted
+from dnsproxy.firewall.assembly import wanted
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.namemanager.elements import Element, SetSpec
 from dnsproxy.namemanager.sweep import BUDGET, Sweep

@@ -11,7 +11,7 @@ import pytest
 from helpers.netns import entered, network_namespace
 
 from dnsproxy.errors import Problem
-from dnsproxy.firewall import ruleset
+from dnsproxy.firewall import assembly
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.linux import veths
 from dnsproxy.nftables.ruleset import NftFirewall
@@ -83,7 +83,7 @@ async def enforce(hold, others=None, beside=(), has_link=True):
         interfaces=(ManagedInterface("pod*", hold, between_ports=True, via=(NODE,), others=others),),
         peers={group: group.members for group in (http, nodes)},
     )
-    sets, wanted = NftSets(), ruleset.wanted(force, Settings())
+    sets, wanted = NftSets(), assembly.wanted(force, Settings())
     firewall = NftFirewall(sets, wanted.table)
     await firewall.enforce(wanted)
     assert await firewall.check(wanted) == []

@@ -11,7 +11,7 @@ from helpers.patience import PATIENCE
 from helpers.router.embedded_router import API, TENANT, WWW, allowing, policy_text, statements, with_daemon
 from helpers.router.firewall_world import Here, again, ask, connected, control_group, force
 
-from dnsproxy.firewall import maps, ruleset, usage
+from dnsproxy.firewall import assembly, maps, ruleset, usage
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.namemanager.elements import Element, endpoint_set
 from dnsproxy.nftables.ruleset import NftFirewall
@@ -139,7 +139,7 @@ def test_a_connection_of_this_host_is_noted(router, tmp_path):
         firewall = NftFirewall(sets, TABLE)
         settings = Settings(host=True, cgroup=f"/{group.name}")
         try:
-            await firewall.enforce(ruleset.wanted(force(restricted=["host"]), settings))
+            await firewall.enforce(assembly.wanted(force(restricted=["host"]), settings))
             learned = endpoint_set(TABLE, "default/host", 4, ports=False)
             await sets.commit([], [Element(learned, from_text(WWW), "www.test.")])
             assert [ask(Here, WWW), ask(Here, API)] == ["web", "refused"]
@@ -153,7 +153,7 @@ def test_a_connection_of_this_host_is_noted(router, tmp_path):
 
 def test_nft_loads_the_rules_as_they_are_shown(router):
     settings = Settings(inside=("client",))
-    text = ruleset.text(ruleset.wanted(force(router.tenant, restricted=["tenant"]), settings))
+    text = ruleset.text(assembly.wanted(force(router.tenant, restricted=["tenant"]), settings))
     router.namespace.run("nft", "-f", "-", stdin=text)
     router.namespace.run("nft", f"add element inet dnsproxy ep.default.tenant.addr4 {{ {WWW} }}")
     assert router.reaches(WWW)
@@ -169,7 +169,7 @@ def test_the_kernel_passes_no_set_of_an_endpoint_on_its_way_to_the_notes(router)
             # The daemon fills the sets of its endpoints before it loads the first chains.
             await sets.ensure([endpoint_set(TABLE, "default/tenant", 4, ports=False)])
             rules = force(router.tenant, restricted=["tenant"])
-            await firewall.enforce(ruleset.wanted(rules, Settings(inside=("client",))))
+            await firewall.enforce(assembly.wanted(rules, Settings(inside=("client",))))
         finally:
             await sets.close()
 

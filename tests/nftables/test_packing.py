@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyroute2.netlink.nfnetlink.nftsocket import nft_set_elem_list_msg
 
-from dnsproxy.firewall.maps import MACS
-from dnsproxy.firewall.ruleset import CLIENTS, Firewall
+from dnsproxy.firewall.maps import CLIENTS, MACS
+from dnsproxy.firewall.ruleset import Firewall
 from dnsproxy.linux import netlink
 from dnsproxy.linux.netlink import message, nested
 from dnsproxy.namemanager.elements import Element, SetSpec, comment

@@ -6,9 +6,11 @@ from types import SimpleNamespace
 
 from helpers.router.firewall_world import endpoint, force
 
+from dnsproxy.firewall.assembly import wanted
 from dnsproxy.firewall.endpoint import Program
-from dnsproxy.firewall.ruleset import Firewall, changes, sets_of, wanted
+from dnsproxy.firewall.ruleset import Firewall, sets_of
 from dnsproxy.firewall.settings import EVENTS, Settings
+from dnsproxy.firewall.transactions import changes
 from dnsproxy.linux.netlink import attribute, attributes
 from dnsproxy.nftables import expressions, messages, ruleset
 from dnsproxy.nftables.connection import Refusal

@@ -27,7 +27,7 @@ from dnsproxy.errors import (
     NetworkError,
     PartRefusedError,
 )
-from dnsproxy.firewall import checks, disguise, managed, ruleset
+from dnsproxy.firewall import assembly, checks, disguise, managed, ruleset
 from dnsproxy.firewall.chains import PROHIBITED, Chain, Hook, Queue
 from dnsproxy.firewall.closed import CONTAINERS, for_containers
 from dnsproxy.firewall.common import COUNTED
@@ -144,13 +144,13 @@ class Plane:
             await serve(self._settings.table, plan, refused, floods, self._without_checks)
 
     def _wanted(self, force: InForce) -> ruleset.Firewall:
-        return ruleset.wanted(force, self._disguise.applied_to(self._settings, force), self._last)
+        return assembly.wanted(force, self._disguise.applied_to(self._settings, force), self._last)
 
     def _goal(self, force: InForce) -> ruleset.Firewall:
         bindings = neighbour_sets(force.endpoints.endpoints, self._macs)
         goal = replace(self._last, maps={**self._last.maps, **bindings})
         if self._frozen:
-            goal = ruleset.with_copies(goal, self._frozen)
+            goal = assembly.with_copies(goal, self._frozen)
         if self._confirms_off:
             return replace(goal, chains={**goal.chains, switch.CONFIRMATION: Chain(())})
         return goal
@@ -540,7 +540,7 @@ def text(config: Config) -> str:
     settings = replace(
         settings_of(config, cgroup=SERVICE), rewrites=True, transparent_ports=transparent_ports(config)
     )
-    return ruleset.text(ruleset.wanted(force, Disguise().applied_to(settings, force)))
+    return ruleset.text(assembly.wanted(force, Disguise().applied_to(settings, force)))
 
 
 def remove(config: Config, *, with_unused_sets: bool = False) -> bool:

@@ -10,7 +10,7 @@ from helpers.engine import exchange_world
 from helpers.pods.cluster_world import CLIENT, World
 
 from dnsproxy.cache.answers import Answers
-from dnsproxy.firewall import ruleset
+from dnsproxy.firewall import assembly
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.rules.groups import Group
 from dnsproxy.sources.rulebook import ProxyEnforcer
@@ -51,18 +51,18 @@ def test_ready_replies_outlive_the_changes_of_other_pods(change, stays):
 def test_the_firewall_for_other_peers_is_the_one_that_is_made_anew(networks):
     world = World(RULES)
     force = world.force
-    former = ruleset.wanted(force, SETTINGS)
+    former = assembly.wanted(force, SETTINGS)
     world.pod("shop/db", "10.244.2.2", {"app": "db"})
     listed = [str(ip_network((0x08000000 + 2 * number, 32))) for number in range(networks)]
     world.tell("cidr_groups", "partners", spec={"externalCIDRs": listed})
     force = replace(force, peers=world.force.peers)
-    assert ruleset.wanted(force, SETTINGS, former) == ruleset.wanted(force, SETTINGS) != former
+    assert assembly.wanted(force, SETTINGS, former) == assembly.wanted(force, SETTINGS) != former
 
 
 def test_an_endpoint_that_was_closed_meanwhile_stays_closed():
     world = World(RULES)
     force = world.force
-    former = ruleset.wanted(force, SETTINGS)
+    former = assembly.wanted(force, SETTINGS)
     closed = former.shares[CLIENT].closed("refused")
     former = replace(former, shares={**former.shares, CLIENT: closed})
-    assert ruleset.wanted(force, SETTINGS, former).chains[closed.name] == closed.chain
+    assert assembly.wanted(force, SETTINGS, former).chains[closed.name] == closed.chain
