@@ -26,13 +26,14 @@ from dnsproxy.explain.why.refusals import (
     target_of,
 )
 from dnsproxy.explain.why.variants import time_for_order
+from dnsproxy.observe import search_list
 from dnsproxy.proxy.records.seen_entries import SeenName
 from dnsproxy.rules import containers
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.util.times import relative
-from dnsproxy.wire import addresses, search_list
+from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon

@@ -21,8 +21,8 @@ from dnsproxy.explain.why.refusals import (
     shared_address_lines,
 )
 from dnsproxy.explain.why.variants import service_lines, variant_lines, wanted_refusals
+from dnsproxy.observe import search_list
 from dnsproxy.proxy.records.seen_entries import SeenConnection
-from dnsproxy.wire import search_list
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING
 from dnsproxy.explain.why.evidence import Evidence
 from dnsproxy.explain.why.refusals import RECENT, plain
 from dnsproxy.explain.why.variants import LATEST
+from dnsproxy.observe import search_list
 from dnsproxy.util import resolver_file
-from dnsproxy.wire import names, search_list
+from dnsproxy.wire import names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

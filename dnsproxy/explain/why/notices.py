@@ -12,11 +12,12 @@ from dnsproxy.explain.why import judge, variants, why
 from dnsproxy.explain.why.causes import on_port
 from dnsproxy.explain.why.diagnosis import diagnose
 from dnsproxy.explain.why.refusals import plain, port_of
+from dnsproxy.observe import search_list
 from dnsproxy.observe.news import has_settled
 from dnsproxy.proxy.records.seen_entries import SeenName
 from dnsproxy.rules import containers
 from dnsproxy.util import times
-from dnsproxy.wire import addresses, names, search_list
+from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
     from collections.abc import Collection

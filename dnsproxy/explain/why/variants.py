@@ -1,4 +1,4 @@
-"""Finds the *variants* among the refused names of an endpoint. `wire/search_list.py` has the rule.
+"""Finds the *variants* among the refused names of an endpoint. `observe/search_list.py` has the rule.
 
 A variant is a name that a resolver has made with its search list, such as `example.com.lan` for a program
 that *wanted* `example.com`.
@@ -15,9 +15,10 @@ from dnsproxy.explain.entries.proposal import is_only_looked_up
 from dnsproxy.explain.why.asking import ask_as
 from dnsproxy.explain.why.evidence import Evidence
 from dnsproxy.explain.why.refusals import RECENT, plain, refusals_of
+from dnsproxy.observe import search_list
 from dnsproxy.proxy.own_lookups.warmup import address_of
 from dnsproxy.proxy.records.seen_entries import SeenName
-from dnsproxy.wire import names, search_list
+from dnsproxy.wire import names
 from dnsproxy.wire.names import ROOT
 
 if TYPE_CHECKING:

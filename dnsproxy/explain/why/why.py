@@ -79,10 +79,11 @@ from dnsproxy.explain.why.targets import (
     where_to_look,
 )
 from dnsproxy.explain.why.variants import names_with_private_address, time_for_order, wanted_refusals
+from dnsproxy.observe import search_list
 from dnsproxy.proxy.records.seen_entries import SeenName
 from dnsproxy.rules import containers
 from dnsproxy.util.times import relative
-from dnsproxy.wire import addresses, names, search_list
+from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence

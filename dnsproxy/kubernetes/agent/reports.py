@@ -12,11 +12,12 @@ from dnsproxy.kubernetes.agent import objects
 from dnsproxy.kubernetes.agent.conditions import REPORTERS, outcome_of, ranked
 from dnsproxy.kubernetes.agent.policies import SOURCE
 from dnsproxy.kubernetes.api.events import Recorder, Reference
+from dnsproxy.observe import search_list
 from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.util import resolver_file
 from dnsproxy.util.beat import beat
-from dnsproxy.wire import names, search_list
+from dnsproxy.wire import names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Mapping

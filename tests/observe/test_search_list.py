@@ -4,9 +4,10 @@ import random
 
 import pytest
 
-from dnsproxy.wire import names, search_list
+from dnsproxy.observe import search_list
+from dnsproxy.observe.search_list import Asked
+from dnsproxy.wire import names
 from dnsproxy.wire.names import from_text
-from dnsproxy.wire.search_list import Asked
 
 
 def plain(name):
