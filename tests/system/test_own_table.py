@@ -232,7 +232,7 @@ def test_the_whole_set_up_and_its_everyday_commands(box):
     assert (server.tv_reaches(LATER), pc_reaches(LISTED, LATER)) == ([True], [True, False])
     for question in adapted(block("Ask why", "sh")).splitlines():
         assert f"dnsproxy allow {LATER}" in server.sh(question, code=1)
-    server.assert_ends_well("sets.md")
+    server.assert_ends_well("sets.md", "another program changed the sets")
 
     talk = f"exec 3<>/dev/tcp/{LISTED}/7; while echo hi >&3 && head -n1 <&3; do sleep 0.1; done; echo ended"
     box.start("download", "ip", "netns", "exec", "pc", "bash", "-c", f"trap '' PIPE; {talk}")
