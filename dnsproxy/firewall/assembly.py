@@ -113,7 +113,8 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
 
     # Begin with the base chains, and the maps that lead from a sender to its endpoint.
     chains = common.chains(settings, chain_name(force.endpoints.host), local)
-    maps = {name: former.maps[name] for name in MAPS} if routes == former.routes else _maps(shares, routes)
+    has_same_senders = routes == former.routes
+    maps = {name: former.maps[name] for name in MAPS} if has_same_senders else _maps(shares, routes)
     # These sets begin empty. Packets fill them, or the daemon does from the neighbour table.
     maps |= {name: {} for name in (*ORIGINALS, *WAYS, *floods.SETS)} | neighbour_sets((), {})
     if settings.transparent_ports:
@@ -162,12 +163,11 @@ def _endpoint_rules_differ(former: Firewall, settings: Settings) -> bool:
 
 def _sets_of_groups(force: InForce, former: Firewall) -> dict[Group, NamedSets]:
     """Return the sets of each group. Those of a group with unchanged members are reused."""
-    return {
-        group: former.groups[group]
-        if former.peers.get(group) is members
-        else dict(group_sets(group, members))
-        for group, members in force.peers.items()
-    }
+    groups: dict[Group, NamedSets] = {}
+    for group, members in force.peers.items():
+        is_unchanged = former.peers.get(group) is members
+        groups[group] = former.groups[group] if is_unchanged else dict(group_sets(group, members))
+    return groups
 
 
 def _with_other_peers(former: Firewall, force: InForce, settings: Settings) -> Firewall | None:

@@ -119,7 +119,8 @@ def changes(there: Firewall, goal: Firewall, size: int = 50) -> Iterator[Change]
 
     # First prepare the sets. One that is named after its content never changes, so if it differs, a crash has
     # left it half filled. It has to be whole before a rule names it.
-    unfinished = {name for name in {name for name, _ in (*extra, *missing)} if is_fixed(name)}
+    differing_sets = {name for name, _ in (*extra, *missing)}
+    unfinished = set(filter(is_fixed, differing_sets))
     yield from (Change(made=names) for names in _portions(made, _SETS))
     stray = (element for element in extra if element[0] in unfinished)
     yield from (Change(unmapped=elements) for elements in _portions(stray, _ELEMENTS))
@@ -130,11 +131,7 @@ def changes(there: Firewall, goal: Firewall, size: int = 50) -> Iterator[Change]
     yield from (Change(mapped=elements) for elements in _portions(early_elements, _ELEMENTS))
 
     # Divide the chains into portions to fill `before` the switch, and portions to remove `after` it.
-    differing = {
-        name: chain
-        for name, chain in goal.chains.items()
-        if (present := there.chains.get(name)) is not chain and present != chain
-    }
+    differing = _differing_chains(there, goal)
     hooks, shared, endpoints = _split_by_role(differing)
     old_hooks, old_shared, old_endpoints = _split_by_role(
         {name: chain for name, chain in there.chains.items() if name not in goal.chains}
@@ -167,6 +164,17 @@ def changes(there: Firewall, goal: Firewall, size: int = 50) -> Iterator[Change]
         yield switch
     yield from (Change(removed=portion) for portion in after if portion)
     yield from (Change(unmade=names) for names in _portions(unmade, _SETS))
+
+
+def _differing_chains(there: Firewall, goal: Firewall) -> dict[str, Chain]:
+    """Return the chains of `goal` that are missing or have other rules."""
+    differing = {}
+    for name, chain in goal.chains.items():
+        present = there.chains.get(name)
+        # Most chains are reused objects (assembly.py), and their rules need no comparison.
+        if present is not chain and present != chain:
+            differing[name] = chain
+    return differing
 
 
 def _split_by_role(chains: Mapping[str, Chain]) -> tuple[list[str], list[str], list[str]]:
