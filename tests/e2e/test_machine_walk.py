@@ -1,4 +1,4 @@
-"""The walk of sources/test_machine_walk.py, with the real daemon, its commands and real packets."""
+"""The walk of sources/clients/test_machine_walk.py, with the real daemon, its commands and real packets."""
 
 import pytest
 from helpers.policies.machine_walk import NAMES, Listing, Walk

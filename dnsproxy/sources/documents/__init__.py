@@ -8,5 +8,5 @@
 - Likely mistakes: `lint.py`, `spelling.py`, `unmatched.py`, `unknown_labels.py`, `reshaping.py` and
   `manifests.py`.
 
-Nothing here opens a file. The callers bring the texts.
+The callers bring the texts: `sources/folder.py` and `sources/list_files.py` read them from the disk.
 """
