@@ -62,10 +62,7 @@ _POLICY_FILES: Final = _USERS_FILE, _OPEN_GATES_FILE, _MACHINES_FILE, _SERVICES_
 _RULE_FILES: Final = _CONTAINERS_FILE, _BRIDGES_FILE, *_POLICY_FILES
 # By these files, the units of a boot know without Python whether they have anything to do.
 _CLOSES_NOTHING, _NETWORK_WAITS = "closes-nothing", "network-waits"
-# An upgrade leaves the units of 0.12.0 in place. Without the first file, they would run a command that does
-# not exist. With the second, the daemon and the network would wait for each other.
-_HOLDS_NOTHING, _DAEMON_WAITS = "holds-nothing", "daemon-waits"
-_CONDITION_FILES: Final = _CLOSES_NOTHING, _NETWORK_WAITS, _HOLDS_NOTHING, _DAEMON_WAITS
+_CONDITION_FILES: Final = _CLOSES_NOTHING, _NETWORK_WAITS
 # The units name this script when they fail. It is here because a broken Python may take the package with it.
 _SWITCH_OFF: Final = "switch-off"
 _HEADER: Final = "# Written by `dnsproxy firewall save`, and loaded by dnsproxy-boot.service.\n"
@@ -262,7 +259,7 @@ def _present(*names: str) -> dict[Path, str]:
 
 def _conditions(config: Config, *, closes: bool) -> dict[Path, str]:
     """Return the files that the conditions of the units test, by their paths."""
-    texts = {RULES / _HOLDS_NOTHING: ""}
+    texts = {}
     has_early_lookups = bool(config.firewall.inside or config.firewall.host) and not switch.is_off()
     if has_early_lookups or Path("/", SETS_DROP_IN).exists():
         texts[RULES / _NETWORK_WAITS] = ""

@@ -20,15 +20,6 @@ def test_saving_tells_the_units_whether_the_network_waits(tmp_path, monkeypatch,
     assert (tmp_path / "network-waits").exists() == waits
 
 
-def test_the_units_of_0_12_0_neither_hold_queries_nor_wait_for_the_network(tmp_path, monkeypatch):
-    monkeypatch.setattr(boot, "RULES", tmp_path)
-    (tmp_path / "daemon-waits").touch()
-    settings = "{defaults: '0.4.0', firewall: {host: true, hold_dns_at_boot: 60}}"
-    boot.save(read(settings, str(tmp_path / "dnsproxy.yaml")))
-    assert (tmp_path / "holds-nothing").exists()
-    assert not (tmp_path / "daemon-waits").exists()
-
-
 @pytest.mark.parametrize(
     ("settings", "deleted"),
     [
