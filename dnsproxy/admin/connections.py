@@ -27,7 +27,7 @@ from dnsproxy.admin.page import Logins
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
+    from collections.abc import AsyncIterator, Callable, Container, Sequence
 
     from aiohttp.typedefs import Handler, Middleware
     from prometheus_client import CollectorRegistry
@@ -90,13 +90,25 @@ async def answer(
 @asynccontextmanager
 async def _serving(app: web.Application, sock: socket.socket) -> AsyncIterator[None]:
     loop = asyncio.get_running_loop()
+    busy: set[asyncio.Transport | None] = set()  # A request's transport is None once its client has gone.
+
+    @web.middleware
+    async def note_busy(request: web.Request, handler: Handler) -> web.StreamResponse:
+        busy.add(transport := request.transport)
+        try:
+            return await handler(request)
+        finally:
+            busy.discard(transport)
+
+    app.middlewares.append(note_busy)
     runner = web.AppRunner(app, access_log=None, logger=log, shutdown_timeout=SHUTDOWN)
     await runner.setup()
     answering = runner.server
     assert answering is not None, "a runner that is set up"
 
     def meet() -> asyncio.BaseProtocol:
-        return answering() if len(answering.connections) < CONNECTIONS or _evict(answering) else _Full()
+        has_room = len(answering.connections) < CONNECTIONS or _evict(answering, busy)
+        return answering() if has_room else _Full()
 
     listening = loop.create_unix_server if sock.family == socket.AF_UNIX else loop.create_server
     server = await listening(meet, sock=sock)
@@ -107,15 +119,20 @@ async def _serving(app: web.Application, sock: socket.socket) -> AsyncIterator[N
         await runner.cleanup()
 
 
-def _evict(answering: web.Server) -> bool:
+def _evict(answering: web.Server, busy: Container[asyncio.Transport | None]) -> bool:
     """Close the oldest idle connection, so that idle clients cannot lock out others."""
-    for handler in answering.connections:
-        transport, asking = handler.transport, getattr(handler, "_current_request", None)
-        if transport is not None and asking is None and not transport.is_closing():
-            handler.force_close()
-            transport.abort()  # it leaves the connections in the loop's next turn
-            return True
-    return False
+    idle = {
+        transport: handler
+        for handler in answering.connections
+        if (transport := handler.transport) and transport not in busy and not transport.is_closing()
+    }
+    if not idle:
+        return False
+    # A client that is still reading a long answer goes last. It is not spared, since it may never read on.
+    evicted = min(idle, key=lambda each: each.get_write_buffer_size() > 0)
+    idle[evicted].force_close()
+    evicted.abort()  # It leaves the connections in the loop's next turn.
+    return True
 
 
 class _Full(asyncio.Protocol):

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager, suppress
+import socket
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 
 import aiohttp
 import pytest
+from aiohttp import web
 from helpers.commands.admin_world import World
 from helpers.commands.program import free_port
 from helpers.patience import soon, until
 
 from dnsproxy.admin import connections, server
+from dnsproxy.admin.api import HEALTH
 
 pytestmark = [pytest.mark.loops, pytest.mark.network]
 
@@ -185,6 +189,47 @@ async def test_one_connection_too_many_is_closed_at_once_while_the_others_are_bu
         writer.close()
         await writer.wait_closed()
         end.set()
+
+
+async def test_the_idle_connection_gives_way_although_the_busy_ones_are_older(tmp_path, monkeypatch):
+    world, path = World(), tmp_path / "admin.sock"
+    has_begun, may_end = asyncio.Event(), asyncio.Event()
+    long_text = "x" * 5_000_000  # No socket has a buffer for all of this.
+
+    async def slow(_):
+        has_begun.set()
+        await may_end.wait()
+        return web.Response(text="done")
+
+    async def connect(target):
+        reader, writer = await asyncio.open_unix_connection(str(path))
+        stack.callback(writer.close)
+        writer.write(f"GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+        return reader
+
+    async def read_head(reader):
+        assert (await soon(reader.readuntil(b"\r\n\r\n"))).startswith(b"HTTP/1.1 200 ")
+
+    handlers = {"/slow": slow, "/long": lambda _: web.Response(text=long_text), "/": lambda _: web.Response()}
+    operations = tuple(replace(HEALTH[0], path=target, handler=each) for target, each in handlers.items())
+    monkeypatch.setattr(connections, "CONNECTIONS", 3)
+    async with AsyncExitStack() as stack:
+        listener = stack.enter_context(socket.create_server(str(path), family=socket.AF_UNIX))
+        serving = asyncio.create_task(connections.answer(world.state, unix=listener, operations=operations))
+        stack.push_async_callback(asyncio.wait, [serving])
+        stack.callback(serving.cancel)
+
+        waiting = await connect("/slow")
+        await soon(has_begun.wait())
+        await read_head(downloading := await connect("/long"))
+        await read_head(idle := await connect("/"))
+
+        await read_head(await connect("/"))
+
+        may_end.set()
+        await read_head(waiting)
+        assert await soon(downloading.readexactly(len(long_text))) == long_text.encode()
+        assert await soon(idle.read()) == b""
 
 
 async def test_what_is_no_http_is_answered_and_fills_no_log(caplog):
