@@ -87,7 +87,7 @@ class Policies:
     def from_text(cls, text: str, *, filename: str = "<text>", server_names: bool = False) -> Self:
         """Read documents in YAML or JSON. `filename` appears in errors and in the places of rules."""
         policies = cls._from_texts([(filename, text)], [], server_names)
-        if not text.strip():
+        if files.is_blank(text):
             policies._empty_text = filename
         return policies
 

@@ -170,12 +170,22 @@ async def test_invalid_endpoints_change_nothing(settings, endpoints, message):
         assert await allowed(proxy) == ["one"]
 
 
+@pytest.mark.parametrize("text", ["", "---\n"])
+async def test_a_reload_keeps_the_policy_of_an_emptied_file(settings, tmp_path, text):
+    async with serve(settings, endpoints=[JOB]) as proxy:
+        write_whole(tmp_path / "policies.d" / "ci.yaml", text)
+        with pytest.raises(DocumentError, match=r"ci\.yaml: is empty"):
+            await proxy.reload()
+        assert await allowed(proxy) == ["one"]
+
+
 async def test_an_empty_text_replaces_no_policies(settings):
     async with serve(settings, policies=Policies.from_text(""), endpoints=[JOB]) as proxy:
         await proxy.set_policies(Policies.from_text(""))
         await proxy.set_policies(Policies.from_text(allowing("two")))
-        with pytest.raises(DocumentError, match="download: is empty"):
-            await proxy.set_policies(Policies.from_text(" \n", filename="download"))
+        for text in " \n", "---\n", "null":
+            with pytest.raises(DocumentError, match="download: is empty"):
+                await proxy.set_policies(Policies.from_text(text, filename="download"))
         assert await allowed(proxy) == ["two"]
         await proxy.set_policies(Policies.from_text("# no policies"))
         assert await allowed(proxy) == ["one", "two"]

@@ -184,9 +184,9 @@ def refusal(read, path, *limits):
     return str(caught.value)
 
 
-@pytest.mark.parametrize("text", ["", " \n\n"])
+@pytest.mark.parametrize("text", ["", " \n\n", "---", "---\n---\n...\n", "null\n", "--- ~\n"])
 def test_a_file_without_a_word_is_no_policy(tmp_path, text):
-    (tmp_path / "a.yaml").write_text("# says that it says nothing\n")
+    (tmp_path / "a.yaml").write_text("---\n# says that it says nothing\n")
     assert len(read_policies(tmp_path)) == 1
     (tmp_path / "b.yaml").write_text(text)
     assert refusal(read_policies, tmp_path).startswith(f"{tmp_path}/b.yaml: is empty")
