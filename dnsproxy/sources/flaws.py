@@ -33,7 +33,7 @@ from dnsproxy.sources.documents import unmatched
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Container, Iterator
+    from collections.abc import Callable, Collection, Container, Iterator, Sequence
 
     from dnsproxy.config import Config
     from dnsproxy.errors import Problem
@@ -76,6 +76,7 @@ class Flaw(NamedTuple):
     # Otherwise it would hold up the deletion of that endpoint.
     is_dormant: bool = False
     leaves_open: bool = False  # A client can reach what the policy was meant to forbid.
+    grants: Sequence[int] = ()  # the numbers of the timed grants without which there would be no flaw
 
 
 @dataclass
@@ -169,11 +170,14 @@ def _beyond_sets(case: _Case) -> Iterator[Flaw]:
     errors = set_limits.unenforced(
         site.config, table, policy, read_by_rules=site.read_by_rules, admitted_by=site.admitted_by
     )
+    grants = {}
+    if errors and policy.timed:
+        grants = set_limits.grants_to_revoke(site.config, table, policy, site.admitted_by)
     for rule, problem in errors.items():
         # The message names another entry, which may change while the flaw stays.
         # A list stands for its lines, so that its next version is not refused for a flaw that it has already.
         entry = PurePath(rule.file).name if rule.is_listed else rule.text
-        yield Flaw(problem, ("beyond the sets", entry), leaves_open=True)
+        yield Flaw(problem, ("beyond the sets", entry), leaves_open=True, grants=grants.get(rule, ()))
 
 
 def _host_by_address(case: _Case) -> Iterator[Flaw]:

@@ -83,6 +83,16 @@ def unenforced(
     return errors
 
 
+def grants_to_revoke(
+    config: Config, table: EndpointTable, policy: Policy, admitted_by: shared_denials.SetsByKey
+) -> dict[Rule, list[int]]:
+    """Return the numbers of the timed grants that open each denial, unless a policy opens it too."""
+    by_denial: dict[Rule, list[frozenset[int]]] = {}
+    for _, leak in shared_denials.leaks(config, table, policy, policy.timed, admitted_by):
+        by_denial.setdefault(leak.denial, []).append(leak.grants)
+    return {denial: sorted(frozenset().union(*grants)) for denial, grants in by_denial.items() if all(grants)}
+
+
 def opened_by_grant(
     config: Config, table: EndpointTable, policy: Policy, timed: shared_denials.TimedByKey
 ) -> shared_denials.Leak | None:
@@ -165,7 +175,7 @@ def _about_denied_ports(opener: Grant) -> str:
 
 
 def _about_leak(leak: shared_denials.Leak) -> str:
-    endpoint, entry = leak.opener
+    endpoint, entry, _ = leak.opener
     fillers = ", ".join(leak.fillers[:_FILLERS_SHOWN])
     if len(leak.fillers) > _FILLERS_SHOWN:
         fillers += " and more"

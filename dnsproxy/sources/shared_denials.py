@@ -50,6 +50,7 @@ class Opener(NamedTuple):
 
     endpoint: Endpoint
     entry: Rule
+    is_timed: bool  # The entry is a grant or an audit, and its line is the number of that.
 
 
 class Leak(NamedTuple):
@@ -61,6 +62,9 @@ class Leak(NamedTuple):
     fillers: tuple[str, ...]  # the keys of all such endpoints, with one for those that are alike
     address: bytes  # one of the addresses that can be opened
     ports: tuple[PortRange, ...]  # those that are denied; empty if all are
+    grants: frozenset[
+        int
+    ]  # the numbers of the grants whose end would close it; empty if a policy opens it too
 
 
 class _Opening(NamedTuple):
@@ -132,9 +136,12 @@ def _leaks_of(denial: Access, endpoint: Endpoint, opening: _Opening, inflows: _I
             continue
         blamed.add(entry)
         fillers = tuple(sorted({opener.endpoint.key for opener in openers}))
-        address = _address_in_both(denied, of_others[openers[0]], opening.version)
+        lasting = [opener for opener in openers if not opener.is_timed]
+        grants = frozenset(() if lasting else (opener.entry.line for opener in openers))
+        named, *_ = lasting or openers
+        address = _address_in_both(denied, of_others[named], opening.version)
         ports = () if denial.every_port else denial.ports
-        yield Leak(part.rule, openers[0], opening.set_name, fillers, address, ports)
+        yield Leak(part.rule, named, opening.set_name, fillers, address, ports, grants)
 
 
 def _address_in_both(some: Spans, others: Spans, version: int) -> bytes:
@@ -171,18 +178,21 @@ class _Inflows:
 
     def _inflows(self, endpoint: Endpoint, opening: _Opening) -> Iterator[tuple[Opener, Spans]]:
         # Entries with the same `cidrs` reach the same addresses.
-        examples: dict[tuple[tuple[Network, ...], bool], Rule] = {}
+        examples: dict[tuple[tuple[Network, ...], bool], Grant] = {}
         lasting = (parts(statement.grants) for statement in self._policy.selection(endpoint).statements)
-        for _, grant in chain(*lasting, self._timed.get(endpoint.key, ())):
+        for _, grant in chain(*lasting):
             if self._opens(grant, opening):
-                examples.setdefault((grant.cidrs, grant.only_sets), grant.rule)
+                examples.setdefault((grant.cidrs, grant.only_sets), grant)
+        # Each timed grant has to be revoked by its own number, so none stands for another.
+        timed = (grant for _, grant in self._timed.get(endpoint.key, ()) if self._opens(grant, opening))
 
         kept_out = self._kept_out(endpoint, opening)
-        for (cidrs, only_sets), entry in examples.items():
-            private = _spans((*cidrs, *self._config.policy.private), opening.version)
+        for grant in chain(examples.values(), timed):
+            private = _spans((*grant.cidrs, *self._config.policy.private), opening.version)
             reached = spans.union((*_PUBLIC[opening.version], *private))
             # No denial applies to the entries of a policy with `mode: sets`.
-            yield Opener(endpoint, entry), reached if only_sets else spans.subtract(reached, kept_out)
+            inflow = reached if grant.only_sets else spans.subtract(reached, kept_out)
+            yield Opener(endpoint, grant.rule, is_timed=bool(grant.until)), inflow
 
     def _opens(self, grant: Grant, opening: _Opening) -> bool:
         if opening.set_name not in grant.sets:

@@ -240,6 +240,10 @@ def test_no_grant_opens_what_is_denied_to_another_client_of_the_set(site):
     def refusal(*words):
         return site.dnsproxy(*words, "--config", site.config, check=False).stderr
 
+    def fixes_of_leaks():
+        findings = site.admin("GET", "/v1/status")["findings"]
+        return [each["fix"] for each in findings if "through the shared set" in each["message"]]
+
     head, denial = f'set: "{SET}"\nallow: []\n', f"deny: [{NEW}]\n"
     television = site.policies / "tv.yaml"
     television.write_text(f"clients: [10.1.0.5]\n{head}{denial}")
@@ -251,12 +255,16 @@ def test_no_grant_opens_what_is_denied_to_another_client_of_the_set(site):
     # A denial that comes during a grant applies, but it does not hold until that has ended.
     television.write_text(f"clients: [10.1.0.5]\n{head}")
     site.admin("POST", "/v1/reload")
-    run(site, "dnsproxy allow new.example.com -e host --for 1h")
+    for name in "new", "brief":
+        run(site, f"dnsproxy allow {name}.example.com -e host --for 1h")
+    assert works(site, "new")
     television.write_text(f"clients: [10.1.0.5]\n{head}{denial}")
     site.admin("POST", "/v1/reload")
-    assert "through the shared set" in str(site.admin("GET", "/v1/status")["findings"])
-    site.admin("DELETE", "/v1/grants/1")
-    assert "through the shared set" not in str(site.admin("GET", "/v1/status")["findings"])
+    (fix,) = fixes_of_leaks()
+    assert fix.startswith("dnsproxy grants revoke 1 && dnsproxy grants revoke 2   #")
+    for line in fix.partition("#")[0].split("&&"):
+        run(site, line)
+    assert (fixes_of_leaks(), reaches(site, NEW)) == ([], False)
 
 
 def test_the_set_of_a_single_entry_is_not_taken(site):

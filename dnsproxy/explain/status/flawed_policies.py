@@ -47,4 +47,7 @@ def findings(daemon: Daemon) -> Iterator[Finding]:
             yield Finding(flaw.code, "critical", flaw.subject, problem.message, _FIX_POLICY)
         else:
             fix = _FIX_FILE if problem.file in daemon.files.loaded.files else _FIX_POLICY
+            if flaw.grants:
+                commands = " && ".join(f"dnsproxy grants revoke {number}" for number in flaw.grants)
+                fix = f"{commands}   # or {fix}"
             yield Finding(flaw.code, "critical", problem.file, str(problem), fix)
