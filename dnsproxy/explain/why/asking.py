@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.explain.why import probe
@@ -56,9 +57,9 @@ async def ask_as(
         elif addresses := known.addresses(name):
             # The name may be internal to a company, so it must not be sent to any other server.
             return Reply("NOERROR", tuple(sorted(addresses)), reason=NOT_ASKED)
-    reply = await probe.Client(state.exchange, endpoint.key, source, state.clock, patience, server).ask(
-        name, min(endpoint.versions, default=4)
-    )
+    client = probe.Client(state.exchange, endpoint.key, source, state.clock, patience, server)
+    is_permitted = partial(state.plan.permits, view.grants(name))
+    reply = await client.ask(name, min(endpoint.versions, default=4), is_permitted)
 
     # A stale answer usually means an outage, but the proxy also gives one to save the endpoint's budget.
     bucket = clients.budgets.bucket(view)

@@ -51,6 +51,8 @@ class Reply:
     cnames: tuple[bytes, ...] = ()
     reason: str = ""
     bogus: bool = False
+    # The addresses of the other IP version. They are asked for only if no rule permits one of `addresses`.
+    of_other_version: tuple[bytes, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,5 +37,6 @@ def left_out_of_sets(state: Daemon, inquiry: Inquiry) -> list[bytes]:
         for (key, address), (_, name) in state.plan.unlearned.items()
         if key == inquiry.place.key and name == inquiry.name
     ]
-    known = dict.fromkeys((*inquiry.addresses, *stripped))
+    of_other_version = inquiry.reply.of_other_version if inquiry.reply else ()
+    known = dict.fromkeys((*inquiry.addresses, *of_other_version, *stripped))
     return [address for address in known if not state.plan.permits(inquiry.grants, address)]

@@ -54,7 +54,9 @@ class Client:
         self._clock = clock
         self._patience = patience
 
-    async def ask(self, name: bytes, version: int = 4) -> Reply:
+    async def ask(
+        self, name: bytes, version: int = 4, is_permitted: Callable[[bytes], bool] = lambda _: True
+    ) -> Reply:
         """Ask for the addresses of a wire name: those of one family, or else of the other."""
         first, second = (A, AAAA) if version == 4 else (AAAA, A)
         reply = await self._ask(name, query(0, name, first))
@@ -63,6 +65,10 @@ class Client:
             of_second = await self._ask(name, query(0, name, second))
             if not reply.addresses or any(map(any, of_second.addresses)):
                 reply = of_second
+        elif reply.code == "NOERROR" and not any(map(is_permitted, reply.addresses)):
+            # An entry that permits these private addresses needs those of the other family too.
+            of_second = await self._ask(name, query(0, name, second))
+            reply = replace(reply, of_other_version=of_second.addresses)
         if reply.code == "SERVFAIL" and not reply.reason:
             # If the server answers once it is told not to check signatures, DNSSEC validation has failed.
             unchecked = bytearray(query(0, name, A))
