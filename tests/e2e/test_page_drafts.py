@@ -10,6 +10,7 @@ from helpers.patience import wait_for
 from helpers.router.dashboard import (
     AUDIT,
     DESKTOP,
+    LEASES,
     OTHER,
     PRIVATE,
     ZONES,
@@ -22,6 +23,8 @@ from helpers.router.sites import ENDPOINTS, POLICY
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
 SERVICES = {"office.test": f"_sip._tcp SRV 0 0 8883 phone\nphone A {OTHER}"}
+PRIVATE6 = "fd77::7"
+BOTH_VERSIONS = {"dual.test": f"nas A {PRIVATE}\nnas AAAA {PRIVATE6}"}
 ALIAS, TARGET = "shop.shut.test", "cdn.shut.test"
 DENIAL = policy("ads", deny=[TARGET])
 NETWORK = "clients: [10.1.0.0/24]\nallow: ['*.open.test:443']\n"
@@ -29,7 +32,7 @@ NETWORK = "clients: [10.1.0.0/24]\nallow: ['*.open.test:443']\n"
 
 @pytest.fixture(scope="module")
 def shared():
-    with mock.patch.dict(ZONES, SERVICES), router_with_browser() as parts:
+    with mock.patch.dict(ZONES, SERVICES | BOTH_VERSIONS), router_with_browser() as parts:
         yield parts
 
 
@@ -192,6 +195,26 @@ def test_a_private_address_is_confirmed_and_leaves_one_entry(board, typed, ports
     assert notice(board).startswith("Saved: client, other may reach nas.shut.test")
 
 
+def test_one_confirmation_has_the_private_addresses_of_both_ip_versions(board):
+    board.start()
+    page = board.open(DESKTOP)
+    make_rule(board, "nas.dual.test")
+    board.act("Save")
+    page.locator("#answer").get_by_text("at the private address").wait_for()
+    assert page.locator("#answer").text_content().endswith(f"addresses {PRIVATE}, {PRIVATE6}")
+    board.act_and_close("Allow this address")
+    assert [entry["cidrs"] for entry in board.saved("saved")] == [[PRIVATE, PRIVATE6]]
+    assert board.ask("nas.dual.test", "AAAA") == [PRIVATE6]
+    assert PRIVATE6 in board.site.router.run("nft", "list", "ruleset").stdout
+
+
+@pytest.mark.parametrize("how", [["--save"], ["--for", "1m"]], ids=["saved", "granted"])
+def test_the_advice_of_allow_has_the_private_addresses_of_both_ip_versions(board, how):
+    board.start()
+    advice = command(board, "allow", "nas.dual.test:443", "-e", "client", *how)
+    assert f'cidrs: ["{PRIVATE}", "{PRIVATE6}"]' in " ".join(advice.split())
+
+
 def test_the_advice_of_allow_for_a_private_address_leaves_one_entry(board):
     board.start()
     advice = command(board, "allow", "nas.shut.test:443", "-e", "client", "--save").splitlines()[-1]
@@ -269,9 +292,31 @@ def test_a_device_that_gets_its_own_endpoint_is_listed_only_under_that(board):
     command(board, "allow", "www.shut.test:443", "-e", "10.1.0.5", "--save")
     assert board.reaches("www.shut.test")
     board.open(DESKTOP)
-    board.row("endpoints", "machine-10-1-0-5").wait_for()
-    board.button("clients", "kitchen", "Make an endpoint").click()
-    board.act_and_close("Save")
     board.row("endpoints", "kitchen").wait_for()
-    board.row("endpoints", "machine-10-1-0-5").wait_for(state="detached")
+    board.button("clients", "kitchen", "Make an endpoint").click()
+    board.page.locator("#name").fill("radio")
+    board.act_and_close("Save")
+    board.row("endpoints", "radio").wait_for()
+    board.row("endpoints", "kitchen").wait_for(state="detached")
     assert board.who_reaches("www.shut.test") == ["client"]
+
+
+@pytest.mark.parametrize(
+    ("leases", "name"), [(LEASES, "kitchen"), pytest.param("", "10.1.0.5", marks=pytest.mark.deep)]
+)
+def test_a_machine_with_a_saved_name_is_called_by_its_own_name_or_its_address(board, leases, name):
+    board.start(NETWORK, endpoints="", leases=leases)
+    page = board.open(DESKTOP)
+    make_rule(board, "www.shut.test")
+    board.act_and_close("Save")
+    board.ask("ads.shut.test")
+    page.reload()
+    board.row("refused", "ads.shut.test").wait_for()
+    assert "machine-" not in page.locator("main").inner_text()
+
+    board.button("endpoints", name, name).click()
+    page.locator("#rules").wait_for()
+    assert page.locator("#answer").text_content() == name
+    page.locator("#rules").get_by_role("button", name="Remove").click()
+    page.locator("#answer").get_by_text("Remove www.shut.test").wait_for()
+    assert page.locator("#lead").text_content() == f"The other rules of {name} stay as they are."

@@ -99,7 +99,7 @@ const inOwnWords = text => text.replace(/`[^`]*`|(?<![\w/])default\/[-\w.]*\w/g,
 
 // Return what the page calls an endpoint or an address. The user has never chosen a name such as `machine-10-1-0-5`.
 function calledBy(who) {
-  const key = who.replace(/~[0-9a-f]{16}$/, ""), endpoint = endpoints.find(each => each["endpoint-id"] === key);
+  const key = who.replace(/~[0-9a-f]{16}$/, ""), endpoint = endpointsByKey.get(key);
   if (endpoint && !endpoint.machine) return short(key);
   // An IPv4 address is in the name of its endpoint, which a draft has before it exists.
   const machine = endpoint?.machine ?? key.replace(/^default\/machine-(\d+)-(\d+)-(\d+)-(\d+)$/, "$1.$2.$3.$4");
@@ -185,7 +185,7 @@ async function explain(refusal) {
 
 function showWhy(asked, found) {
   const advice = found["advice-lines"]?.join("\n") ?? found.advice;
-  return openDialog({about: `${short(asked.endpoint)} → ${plain(asked.target)}`, ...found, advice, ...nextStep(asked, found)});
+  return openDialog({about: `${calledBy(asked.endpoint)} → ${plain(asked.target)}`, ...found, advice, ...nextStep(asked, found)});
 }
 
 // The parts of the dialog that let the user follow the advice of `why`.

@@ -1,6 +1,7 @@
 // Devices, endpoints and DynDNS records.
 
 let endpoints = [], clients = [];
+let endpointsByKey = new Map();
 let hostnames = new Map();  // by address; null for a device without a name
 let macs = new Map();       // by address
 let knownMacs = new Set();  // these, and the addresses of all endpoints
@@ -19,11 +20,12 @@ const recipientOf = ({endpoint, client}) => client && crowded.has(endpoint) ? cl
 function takeDevices(lists) {
   forgetFormerClients(lists.endpoints);
   endpoints = lists.endpoints;
+  endpointsByKey = new Map(endpoints.map(each => [each["endpoint-id"], each]));
   clients = lists.clients.filter(client => !client["has-own-endpoint"]);
   hostnames = new Map(lists.clients.map(client => [client.address, client.hostname]));
   macs = new Map(lists.clients.map(client => [client.address, client.mac]));
   knownMacs = new Set([...macs.values(), ...endpoints.flatMap(each => each.addresses)]);
-  searchWords = new Map(endpoints.map(each => [each["endpoint-id"], [...each.addresses, ...each.neighbours]]));
+  searchWords = new Map(endpoints.map(each => [each["endpoint-id"], [calledBy(each["endpoint-id"]), ...each.addresses, ...each.neighbours]]));
   for (const client of lists.clients) if (client["has-own-endpoint"]) searchWords.get(client["endpoint-id"])?.push(client.hostname, client.mac);
   references = new Map(endpoints.map(each => [each["endpoint-id"], each.reference]));
   crowded = new Set(endpoints.filter(each => each["has-many-machines"]).map(each => each["endpoint-id"]));
@@ -41,7 +43,7 @@ function forgetFormerClients(present) {
 
 // Return the name for the sender of an event: its own endpoint's, its own, or its address.
 function whoIs({endpoint, client, isOfFormerClient}) {
-  if (!client || (endpoint && !wide.has(endpoint) && !crowded.has(endpoint) && !isOfFormerClient)) return short(endpoint);
+  if (!client || (endpoint && !wide.has(endpoint) && !crowded.has(endpoint) && !isOfFormerClient)) return calledBy(endpoint);
   return hostnames.get(client) || client;
 }
 
@@ -73,9 +75,11 @@ function groupByDevice(rows) {
 function showClients() {
   const found = groupByDevice(clients).filter(client => wanted(client.hostname, ...client.addresses, client.mac, client["endpoint-id"], ...client.names));
   setText($("clients-count"), `${found.length > LINES ? `${LINES} of ` : ""}${found.length} without their own endpoint`);
+  // The endpoint of a single machine is called like that machine, so it would tell nothing.
+  const networkOf = key => endpointsByKey.get(key)?.machine ? "" : short(key);
   offerRows("clients", found.map(client => ({
     key: `${client.address} ${client.mac}`, source: client, name: client.hostname || client.address, about: client.address,
-    facts: [client.hostname && client.address, client.mac, short(client["endpoint-id"])].filter(Boolean).join(" · "),
+    facts: [client.hostname && client.address, client.mac, networkOf(client["endpoint-id"])].filter(Boolean).join(" · "),
     names: `${ago(client["last-time"])} · ${client.names.map(plain).join(", ") || "no queries to the proxy"}`,
   })));
 }
@@ -91,7 +95,7 @@ function showAudited() {
   }
   offerRows("audited", keys.map(key => {
     const latest = [...passed.get(key)].slice(0, 2).join(", ");
-    return {key: referenceTo(key), name: short(key), about: short(key), facts: latest ? `passed last: ${latest}` : "its traffic passes, and is recorded"};
+    return {key: referenceTo(key), name: calledBy(key), about: calledBy(key), facts: latest ? `passed last: ${latest}` : "its traffic passes, and is recorded"};
   }));
 }
 
@@ -110,7 +114,7 @@ function showEndpoints() {
   found.sort((a, b) => ownNames(b) - ownNames(a));
   setText($("endpoints-count"), found.length > LINES ? `${LINES} of ${found.length}` : found.length);
   offerRows("endpoints", found.map(each => ({
-    key: each.reference, name: short(each["endpoint-id"]), tag: tagOf(each),
+    key: each.reference, name: calledBy(each["endpoint-id"]), tag: tagOf(each),
     use: ownNames(each) ? count(ownNames(each), "name", "names") : "nothing yet",
   })));
 }

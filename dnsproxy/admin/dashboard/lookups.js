@@ -148,7 +148,7 @@ function showRefusals() {
 
 // The line names the device that asked last, which its buttons are for, then its endpoint and the other devices.
 function askerOf(refusal) {
-  const endpoint = short(refusal.endpoint), device = whoIs(refusal);
+  const endpoint = calledBy(refusal.endpoint), device = whoIs(refusal);
   if (device === endpoint) return endpoint;
   const devices = new Set([device, ...(refusal.clients ?? []).map(client => whoIs({...refusal, client}))]);
   const others = [...devices].slice(1), more = others.length > TOP ? ` and ${others.length - TOP} more` : "";

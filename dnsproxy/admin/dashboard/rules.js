@@ -75,7 +75,7 @@ async function showEndpoint(key, isWanted = newTurn(), notes = []) {
   show("lookups", lookups.slice(0, LINES).map((lookup, number) => ({key: number, text: describeLookup(lookup)})));
   return openDialog({
     about: [...endpoint.addresses.map(each => each.replace(/\/(32|128)$/, "")), ...endpoint.units, ...endpoint.users].join(", ") || endpoint["endpoint-id"],
-    answer: short(key), lead: lead.join(" "), notes, view: "rules", actions, act: isAudited(endpoint) ? "Review" : "", done: review,
+    answer: calledBy(key), lead: lead.join(" "), notes, view: "rules", actions, act: isAudited(endpoint) ? "Review" : "", done: review,
   });
 }
 
@@ -85,7 +85,7 @@ async function changeRules(key, method, route, parameters, isWanted) {
   const {notes, text, instruction} = await answer.json();
   getLists().then(share, tell);
   if (!instruction) return showEndpoint(key, isWanted, notes.concat(warnings(answer)));
-  const dialog = {about: short(key), answer: "The dashboard cannot save these rules", lead: instruction, text};
+  const dialog = {about: calledBy(key), answer: "The dashboard cannot save these rules", lead: instruction, text};
   return isWanted() && openDialog({...dialog, act: "Copy", done: () => copy(text, instruction)});
 }
 
@@ -94,7 +94,7 @@ async function confirmRemoval(number) {
   const {key, version} = table, {policy, path, text, ports, shared, at} = table.entries[number];
   openDialog({
     about: at, answer: `Remove ${text} (${portsText(ports)})?`,
-    lead: shared ? "Other endpoints have this policy too, and also lose the entry." : `The other rules of ${short(key)} stay as they are.`,
+    lead: shared ? "Other endpoints have this policy too, and also lose the entry." : `The other rules of ${calledBy(key)} stay as they are.`,
     actions: [["Back", isWanted => showEndpoint(key, isWanted)]],
     act: "Remove", done: isWanted => changeRules(key, "DELETE", "entries", {policy, path, version}, isWanted),
   });
@@ -102,7 +102,7 @@ async function confirmRemoval(number) {
 
 function confirmAuditMode(key, version) {
   return openDialog({
-    about: short(key), answer: `Stop restricting ${short(key)}?`,
+    about: calledBy(key), answer: `Stop restricting ${calledBy(key)}?`,
     lead: "Its traffic passes and is recorded until you review it again. Its entries are kept.",
     actions: [["Back", isWanted => showEndpoint(key, isWanted)]],
     act: "Start audit mode", done: isWanted => changeRules(key, "POST", "audit-mode", {version}, isWanted),
@@ -112,11 +112,11 @@ function confirmAuditMode(key, version) {
 function confirmDeletion(key, {version, "own-files": files}) {
   const remove = async () => {
     const {notes} = await (await ask("DELETE", `/v1/endpoints/${key}/files`, {version})).json();
-    tell([`${short(key)} is deleted.`, ...notes].join("\n"));
+    tell([`${calledBy(key)} is deleted.`, ...notes].join("\n"));
     getLists().then(share, tell);
   };
   return openDialog({
-    about: short(key), answer: `Delete ${short(key)} and its saved rules?`, text: files.join("\n"),
+    about: calledBy(key), answer: `Delete ${calledBy(key)} and its saved rules?`, text: files.join("\n"),
     lead: "These files are deleted. The device then has the policies of its network, which may allow it everything.",
     actions: [["Back", isWanted => showEndpoint(key, isWanted)]], act: "Delete", done: remove,
   });
@@ -138,7 +138,7 @@ function countTicks({target} = {}) {
 
 // A long record takes some seconds, and no dialog is open yet whose buttons could show that.
 async function beginReview(key) {
-  tell(`Reading the record of ${short(key)} …`);
+  tell(`Reading the record of ${calledBy(key)} …`);
   await showReview(key, newTurn());
   tell("");
 }
@@ -159,10 +159,10 @@ async function showReview(key, isWanted) {
     return changeRules(key, "POST", "review", {review, ticked, confirmed: String(Boolean(caution))}, isWanted);
   };
   const confirm = () => openDialog({
-    about: short(key), answer: `Restrict all of ${short(key)}?`, lead: caution, actions: [["Back", showList]], act: "Restrict it", done: enforce,
+    about: calledBy(key), answer: `Restrict all of ${calledBy(key)}?`, lead: caution, actions: [["Back", showList]], act: "Restrict it", done: enforce,
   });
   const showList = () => openDialog({
-    about: "Review", answer: `What may ${short(key)} reach?`, notes, view: "review",
+    about: "Review", answer: `What may ${calledBy(key)} reach?`, notes, view: "review",
     lead: "The ticked entries are added to its rules. Once these are enforced, everything else is refused.",
     act: writable ? "Enforce" : "Show the text", done: caution && writable ? confirm : enforce,
   });
