@@ -40,14 +40,16 @@ def _suspects(daemon: Daemon) -> Iterator[Suspect]:
     """Yield a connection for each denial that a set may open, although its endpoint does not name the set."""
     if not daemon.surroundings.has_kernel:
         return
-    for endpoint, leak in shared_denials.suspects(
-        daemon.files.config, daemon.endpoints(), daemon.plan.policy
-    ):
-        from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
+    found = list(shared_denials.suspects(daemon.files.config, daemon.endpoints(), daemon.plan.policy))
+    if not found:
+        return
+    from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
 
+    links = senders.HostLinks()
+    for endpoint, leak in found:
         denied = [(each.protocol, each.first) for each in leak.ports if each.protocol in PROTOCOLS]
         if denied or not leak.ports:
-            sender = senders.Sender.of(daemon, endpoint, senders.networks_of_links())
+            sender = senders.Sender.of(daemon, endpoint, links)
             sets = list(daemon.plan.named_sets([leak.set_name]))
             yield inspection.Suspect(
                 sender, leak.address, denied[0] if denied else HTTPS, leak.set_name, sets
@@ -68,7 +70,7 @@ async def about_connection(daemon: Daemon, endpoint: Endpoint, flow: Flow) -> An
     from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
 
     clients = [client.source for client in daemon.exchange.clients.of(endpoint)]
-    sender = senders.Sender.of(daemon, endpoint, senders.networks_of_links(), clients)
+    sender = senders.Sender.of(daemon, endpoint, senders.HostLinks(), clients)
     return await asyncio.to_thread(inspection.try_connection, sender, flow, daemon.settings)
 
 
@@ -85,7 +87,7 @@ async def about_resolver(daemon: Daemon) -> str:
 async def _inspect(daemon: Daemon, endpoints: Sequence[Endpoint], suspects: Sequence[Suspect] = ()) -> Report:
     from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
 
-    links = senders.networks_of_links()
+    links = senders.HostLinks()
     described = [senders.Sender.of(daemon, endpoint, links) for endpoint in endpoints]
     servers = list(daemon.servers())
     return await asyncio.to_thread(inspection.inspect, described, servers, daemon.settings, suspects)

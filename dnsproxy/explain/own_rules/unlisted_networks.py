@@ -14,14 +14,13 @@ What we know of such a packet depends on how much of the link is listed:
 from __future__ import annotations
 
 from collections import defaultdict
-from functools import cached_property
+from functools import cache, cached_property
 from ipaddress import ip_address
 from itertools import product
 from typing import TYPE_CHECKING, NamedTuple
 
-from dnsproxy.explain.own_rules.senders import ANY_PORTS, inner_addresses
+from dnsproxy.explain.own_rules.senders import ANY_PORTS, forwards, inner_addresses
 from dnsproxy.explain.own_rules.whole_links import is_within
-from dnsproxy.explain.why.surroundings import forwarding_off
 from dnsproxy.linux import interfaces, routes, rtnetlink
 from dnsproxy.rules.compiled import version_of
 from dnsproxy.wire.addresses import inside
@@ -49,6 +48,7 @@ class LinkNetworks:
 
     def __init__(self) -> None:
         self._routes: dict[str, list[InsideRoute]] = {}
+        self._forwards = cache(forwards)
 
     def beside(
         self, endpoint: Endpoint, packet: Packet, targets: Sequence[bytes]
@@ -64,7 +64,7 @@ class LinkNetworks:
         of_link = self._routes_of(packet.incoming)
         same_version = [route for route in of_link if route.network.version == source.version]
         around_source = [route for route in same_version if source in route.network]
-        if not around_source or any(forwarding_off(version, packet.incoming)):
+        if not around_source or not self._forwards(version, packet.incoming):
             return
 
         is_whole_link = all(is_within(route.network, endpoint.prefixes) for route in same_version)
