@@ -121,16 +121,13 @@ async def _serving(app: web.Application, sock: socket.socket) -> AsyncIterator[N
 
 def _evict(answering: web.Server, busy: Container[asyncio.Transport | None]) -> bool:
     """Close the oldest idle connection, so that idle clients cannot lock out others."""
-    idle = {
-        transport: handler
-        for handler in answering.connections
-        if (transport := handler.transport) and transport not in busy and not transport.is_closing()
-    }
+    handlers = {handler.transport: handler for handler in answering.connections if handler.transport}
+    idle = [transport for transport in handlers if transport not in busy and not transport.is_closing()]
     if not idle:
         return False
     # A client that is still reading a long answer goes last. It is not spared, since it may never read on.
     evicted = min(idle, key=lambda each: each.get_write_buffer_size() > 0)
-    idle[evicted].force_close()
+    handlers[evicted].force_close()
     evicted.abort()  # It leaves the connections in the loop's next turn.
     return True
 

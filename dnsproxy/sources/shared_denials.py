@@ -137,7 +137,8 @@ def _leaks_of(denial: Access, endpoint: Endpoint, opening: _Opening, inflows: _I
         blamed.add(entry)
         fillers = tuple(sorted({opener.endpoint.key for opener in openers}))
         lasting = [opener for opener in openers if not opener.is_timed]
-        grants = frozenset(() if lasting else (opener.entry.line for opener in openers))
+        numbers = frozenset(opener.entry.line for opener in openers if opener.is_timed)
+        grants = frozenset() if lasting else numbers
         named, *_ = lasting or openers
         address = _address_in_both(denied, of_others[named], opening.version)
         ports = () if denial.every_port else denial.ports
