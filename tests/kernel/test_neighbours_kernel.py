@@ -11,11 +11,12 @@ from contextlib import closing, contextmanager
 import pytest
 import uvloop
 from helpers import needs
+from helpers.counting import calls_of
 from helpers.netns import entered, network_namespace
-from helpers.patience import soon
+from helpers.patience import soon, until
 
 from dnsproxy.demo.lab import wait_until_local
-from dnsproxy.linux.neighbours import WAIT, Neighbours
+from dnsproxy.linux.neighbours import SEARCHES_IN_STEP, WAIT, Neighbours
 from dnsproxy.wire.addresses import NOBODY
 from dnsproxy.wire.addresses import from_text as address
 
@@ -330,3 +331,19 @@ def test_a_machine_is_found_after_its_entry_has_failed(where):
     with cable():
         ip("neigh", "replace", where, "dev", "near", "nud", "failed")
         asyncio.run(main())
+
+
+def test_a_search_for_many_addresses_takes_short_steps_and_leaves_none_out(monkeypatch):
+    absent = [address(f"192.0.2.{host}") for host in range(10, 10 + 3 * SEARCHES_IN_STEP)]
+    asked_for = calls_of(monkeypatch, Neighbours, "_ask_for_route")
+
+    async def main():
+        with closing(Neighbours({}, lambda address: None)) as table:
+            table.start()
+            table.search(*absent, NEAR[0])
+            assert len(asked_for) == SEARCHES_IN_STEP
+            await until(lambda: NEAR[0] in table.macs)
+            assert [where for _, where in asked_for] == [*absent, NEAR[0]]
+
+    with cable():
+        uvloop.run(main())
