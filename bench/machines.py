@@ -32,7 +32,7 @@ from dnsproxy.wire import names
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-DEVICES, ARRIVALS, LOOKUPS = 4_000, 10, 200
+DEVICES, ARRIVALS, LOOKUPS, ADDRESS_LINKS = 4_000, 10, 200, 30
 DNSPROXY = sys.executable, "-m", "dnsproxy"
 EVERYBODY = {
     "apiVersion": "dnsproxy/v1",
@@ -83,6 +83,16 @@ def in_one_endpoint(macs: list[str]) -> dict[str, object]:
     return {"fleet": EVERYBODY | {"metadata": {"name": "fleet"}, "spec": {"macs": macs}}}
 
 
+def by_address(listing: Callable[[list[str]], dict[str, object]]) -> Callable[[list[str]], dict[str, object]]:
+    """Return a listing that has the IPv4 addresses of the machines, which are on `ADDRESS_LINKS` links."""
+    return lambda macs: listing([address_of(number % ADDRESS_LINKS, number) for number in range(len(macs))])
+
+
+def in_five_files(clients: list[str]) -> dict[str, object]:
+    """Return a few long files."""
+    return {f"f{at}": {"clients": clients[at::5], "allow": [f"f{at}.test:443"]} for at in range(5)}
+
+
 SITES = {
     "guests": Site(1, 1_000, 1_000, lambda _: {}),
     "tablets": Site(1, 60, 60, in_one_file),
@@ -90,6 +100,8 @@ SITES = {
     "vlans-one-file": Site(100, 1_000, 500, in_one_file),
     "inventory": Site(2, 2_000, 1_000, in_both),
     "endpoint": Site(2, 2_000, 1_000, in_one_endpoint),
+    "addresses": Site(ADDRESS_LINKS, 3_000, 1_500, by_address(in_five_files)),
+    "addresses-own-files": Site(ADDRESS_LINKS, 1_000, 500, by_address(in_own_files)),
 }
 
 
@@ -176,8 +188,8 @@ class Router:
         for number in numbers:
             link = number % self.site.links
             entry = f"dev vlan{link} lladdr {mac_of(number)} nud permanent"
-            steps.append(f"neighbour add {address_of(link, number)} {entry}")
-            steps.append(f"neighbour add fd00:{link}::{number + 2:x} {entry}")
+            steps.append(f"neighbour replace {address_of(link, number)} {entry}")
+            steps.append(f"neighbour replace fd00:{link}::{number + 2:x} {entry}")
         self.namespace.batch(steps)
 
     def cpu_seconds(self) -> float:

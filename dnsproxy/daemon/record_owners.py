@@ -16,7 +16,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING
 
 from dnsproxy.proxy.records.audit import record_keys
-from dnsproxy.rules.clients import as_text, from_text
+from dnsproxy.rules.clients import from_text
 from dnsproxy.rules.successions import owner_of_network
 
 if TYPE_CHECKING:
@@ -73,11 +73,8 @@ def settle_records(
 
 def _clients_by_key(table: EndpointTable) -> dict[str, list[str]]:
     """Return the clients of the endpoints of the files as they are written. The host is always the same."""
-    return {
-        each.key: sorted(each.members if each.is_local else map(as_text, each.written_clients))
-        for each in table.endpoints
-        if each.source == "files" and not each.is_host
-    }
+    of_files = [each for each in table.endpoints if each.source == "files" and each is not table.host]
+    return {each.key: each.written_texts for each in of_files}
 
 
 def _has_any(table: EndpointTable, key: str, texts: Collection[str]) -> bool:

@@ -13,6 +13,7 @@ in the endpoint `gpu`. A name that is granted to `runners` holds for both. An au
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.rules.clients import as_text, from_text
@@ -21,7 +22,7 @@ from dnsproxy.sources.clients.singling import has_proved_to_be_two, is_one_machi
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Iterator, Mapping
+    from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
@@ -138,15 +139,19 @@ class Receivers:
         self,
         endpoints: EndpointTable,
         policy: Policy,
-        stated: Iterable[Statement],
+        stated: Sequence[Statement],
         neighbours: Mapping[bytes, bytes],
     ) -> None:
         self._endpoints, self._policy, self._neighbours = endpoints, policy, neighbours
-        self._files = short_files(stated)
+        self._stated = stated
         self._by_origin: dict[str, list[Endpoint]] = {}
         for endpoint in endpoints.endpoints:
             if endpoint.origin:
                 self._by_origin.setdefault(endpoint.origin, []).append(endpoint)
+
+    @cached_property
+    def _files(self) -> dict[str, Statement]:
+        return short_files(self._stated)
 
     def keys(self, key: str, name: str, reach: Reach) -> list[str]:
         """Return the keys of the endpoints that get the grant of a name, which has a key."""

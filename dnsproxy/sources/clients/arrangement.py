@@ -61,7 +61,7 @@ from dnsproxy.sources.clients.surroundings import ClientDirectory, PolicySources
 from dnsproxy.sources.clients.whereabouts import NOWHERE
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Container, Hashable, Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.rules.clients import Client
     from dnsproxy.rules.statements import Statement
@@ -75,32 +75,51 @@ _Groups: TypeAlias = "frozenset[frozenset[str]] | None"  # those of `Whereabouts
 _endpoints: WeakValueDictionary[Hashable, Endpoint] = WeakValueDictionary()
 
 
+class Arrangement:
+    """The endpoints of all sources, of which the first is the host, before their machines are located.
+
+    The daemon keeps this for as long as the sources stay the same, and asks for a `table` after each move.
+    """
+
+    def __init__(self, endpoints: Sequence[Endpoint], stated: Sequence[Statement]) -> None:
+        # The files were arranged alone. They know neither the added endpoints, nor where a MAC address is.
+        this_host, *others = as_written(endpoints)
+        self._written = EndpointTable((), this_host).beside(others)
+        self.directory = _directory_of(self._written.endpoints, stated)
+
+    def relevant_part(self, whereabouts: Whereabouts) -> Whereabouts:
+        """Return what matters of some whereabouts to these endpoints."""
+        return self.directory.relevant_part(whereabouts) if self.directory else NOWHERE
+
+    def table(self, relevant: Whereabouts, machines: frozenset[Client]) -> EndpointTable:
+        """Return the endpoints for the `relevant_part` of some whereabouts.
+
+        `machines` are singled out, beside those for which there are policies.
+        """
+        written, made = _arrange(self._written.endpoints, self.directory, relevant, machines)
+        if written == self._written.endpoints and not made:
+            return self._written
+        # A policy may select one of the new endpoints by its name, so a pod of that name gets another.
+        new_keys = {endpoint.key for endpoint in made}
+        others = [each.renamed if each.key in new_keys else each for each in written[1:]]
+        # The new endpoints come last, so that they take no address from a pod or a container.
+        return EndpointTable(others, self._written.host).beside(made)
+
+
 def with_all_sources(
     endpoints: Sequence[Endpoint],
     stated: Sequence[Statement],
     whereabouts: Whereabouts = NOWHERE,
     machines: frozenset[Client] = frozenset(),
 ) -> EndpointTable:
-    """Return the table for the endpoints of all sources, of which the first is the host.
-
-    `machines` are singled out, beside those for which there are policies.
-    """
-    # The files were arranged alone. They know neither the added endpoints, nor where a MAC address is.
-    this_host, *others = as_written(endpoints)
-    table = EndpointTable((), this_host).beside(others)
-    written, made = _arrange(table.endpoints, stated, whereabouts, machines)
-    if written == table.endpoints and not made:
-        return table
-    # A policy may select one of the new endpoints by its name, so a pod of that name gets another.
-    new_keys = {endpoint.key for endpoint in made}
-    others = [each.renamed if each.key in new_keys else each for each in written[1:]]
-    # The new endpoints come last, so that they take no address from a pod or a container.
-    return EndpointTable(others, table.host).beside(made)
+    """Return the table of an `Arrangement` that is needed only once."""
+    arrangement = Arrangement(endpoints, stated)
+    return arrangement.table(arrangement.relevant_part(whereabouts), machines)
 
 
 def with_short_files(documents: Sequence[Endpoint], stated: Sequence[Statement]) -> list[Endpoint]:
     """Return the endpoints for some documents and policies, as far as the files alone tell."""
-    written, made = _arrange(documents, stated, NOWHERE, frozenset())
+    written, made = _arrange(documents, _directory_of(documents, stated), NOWHERE, frozenset())
     return [*written, *made]
 
 
@@ -109,7 +128,7 @@ def as_written(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
     return [each.document or each for each in endpoints if not each.is_derived]
 
 
-def directory_of(endpoints: Iterable[Endpoint], stated: Sequence[Statement]) -> ClientDirectory | None:
+def _directory_of(endpoints: Iterable[Endpoint], stated: Sequence[Statement]) -> ClientDirectory | None:
     """Return the directory for endpoints `as_written` and their policies, if a short file lists a machine."""
     files = tuple(
         ShortFile(statement.name, statement.place.file, statement.clients, statement.only_denies)
@@ -125,21 +144,18 @@ def directory_of(endpoints: Iterable[Endpoint], stated: Sequence[Statement]) -> 
 
 # Each new pod asks again, and a reload compares two versions.
 _directory: Final = lru_cache(2)(ClientDirectory)
-_relevant_part: Final = lru_cache(2)(ClientDirectory.relevant_part)
 
 
 def _arrange(
     endpoints: Sequence[Endpoint],
-    stated: Sequence[Statement],
-    whereabouts: Whereabouts,
+    directory: ClientDirectory | None,
+    relevant: Whereabouts,
     machines: frozenset[Client],
 ) -> tuple[tuple[Endpoint, ...], Sequence[Endpoint]]:
     """Return some endpoints as the short files leave them, and the further endpoints that these need."""
-    directory = directory_of(endpoints, stated)
     made: Sequence[Endpoint] = []
     named: Mapping[Client, frozenset[str]] = {}
     if directory is not None:
-        relevant = _relevant_part(directory, whereabouts)
         replacements, made = _arranger(directory, relevant.links).endpoints(relevant)
         endpoints, named = _replaced(endpoints, replacements), directory.named_clients(relevant)
     replacements, singled = single_out([*endpoints, *made], machines, named)
@@ -147,9 +163,9 @@ def _arrange(
 
 
 def _replaced(
-    endpoints: Iterable[Endpoint], replacements: Mapping[Endpoint, Endpoint]
+    endpoints: Sequence[Endpoint], replacements: Mapping[Endpoint, Endpoint]
 ) -> tuple[Endpoint, ...]:
-    return tuple(replacements.get(each, each) for each in endpoints)
+    return tuple(map(replacements.get, endpoints, endpoints))
 
 
 class _PartKey(NamedTuple):
@@ -328,26 +344,60 @@ class _Holding:
         return [main, *(endpoint for _, endpoint in derived.values())]
 
 
+class _Arranged(NamedTuple):
+    """What an `_Arranger` has made for some whereabouts. It knows each holder by its number."""
+
+    whereabouts: Whereabouts
+    endpoints: Mapping[int, list[Endpoint]]  # those of each holder, in the order of the numbers
+    with_new_names: frozenset[int]  # the holders that have needed a name beside their own
+
+
 class _Arranger:
-    """Makes the endpoints of a directory on a host with some links, for any whereabouts of its machines."""
+    """Makes the endpoints of a directory on a host with some links, for any whereabouts of its machines.
+
+    It starts from its last result. A thread may ask at the same time, so that is replaced as a whole.
+    """
 
     def __init__(self, directory: ClientDirectory, links: tuple[Link, ...]) -> None:
-        self._documents = directory.documents
-        holders = sorted(set(directory.holders.values()), key=_holder_order)
-        self._holdings = {holder: _Holding(directory, holder, links) for holder in holders}
+        self._holders = sorted(set(directory.holders.values()), key=_holder_order)
+        self._holdings = [_Holding(directory, holder, links) for holder in self._holders]
+        numbers = {holder: number for number, holder in enumerate(self._holders)}
+        self._numbers = {
+            mac: numbers[directory.holders[mac]] for mac in directory.macs & directory.holders.keys()
+        }
+        self._document_names = {HOST_KEY.partition("/")[2], *(each.name for each in directory.documents)}
+        self._written_names = self._document_names.union(holder.name for holder in self._holders)
+        self._last: _Arranged | None = None
 
     def endpoints(self, whereabouts: Whereabouts) -> tuple[dict[Endpoint, Endpoint], list[Endpoint]]:
         """Return what takes the place of each document, and the endpoints without a document."""
-        names = _Names(self._documents, self._holdings)
+        arranged = self._last = self._arranged(self._last, whereabouts)
         replacements, made = {}, []
-        for holder, holding in self._holdings.items():
-            main, *others = holding.endpoints(whereabouts, names)
+        for holder, endpoints in zip(self._holders, arranged.endpoints.values(), strict=True):
             if isinstance(holder, ShortFile):
-                made.append(main)
+                made += endpoints
             else:
-                replacements[holder] = main
-            made += others
+                replacements[holder] = endpoints[0]
+                made += endpoints[1:]
         return replacements, made
+
+    def _arranged(self, last: _Arranged | None, whereabouts: Whereabouts) -> _Arranged:
+        endpoints = dict(last.endpoints) if last else {}
+        names, with_new_names = _Names(self._document_names, self._written_names), set()
+        for number in self._concerned(last, whereabouts):
+            main, *others = endpoints[number] = self._holdings[number].endpoints(whereabouts, names)
+            if others or main.name != self._holders[number].name:
+                with_new_names.add(number)
+        return _Arranged(whereabouts, endpoints, frozenset(with_new_names))
+
+    def _concerned(self, last: _Arranged | None, whereabouts: Whereabouts) -> Iterable[int]:
+        """Return the holders that may have other endpoints than in the last result, in their order."""
+        if last is None or last.whereabouts.kept_apart != whereabouts.kept_apart:
+            return range(len(self._holders))
+        moved_macs = {mac for mac, _ in last.whereabouts.sightings ^ whereabouts.sightings}
+        with_moves = {self._numbers[mac] for mac in moved_macs if mac in self._numbers}
+        # New names are given out in turn, so a part that comes or goes may rename that of another holder.
+        return sorted(with_moves | last.with_new_names)
 
 
 # Each of the two directories is arranged for the files alone, and for the links of this host.
@@ -426,9 +476,9 @@ def _derived(holder: Endpoint | ShortFile, part: _Part, name: str, *, is_whole: 
 class _Names:
     """Gives out the names for the endpoints without a document."""
 
-    def __init__(self, documents: Iterable[Endpoint], holders: Iterable[Endpoint | ShortFile]) -> None:
-        self._of_documents = {HOST_KEY.partition("/")[2], *(document.name for document in documents)}
-        self._taken = self._of_documents.union(holder.name for holder in holders)
+    def __init__(self, of_documents: Container[str], written: Iterable[str]) -> None:
+        self._of_documents = of_documents
+        self._taken = set(written)  # Each file and each document keeps its name to itself.
         self._numbers: dict[str, Iterator[int]] = {}  # those that are still to be tried behind each name
 
     def for_parts(self, holder: Endpoint | ShortFile, parts: Sequence[_Part]) -> list[str]:

@@ -15,6 +15,7 @@ import asyncio
 import time
 from collections import Counter
 from contextlib import suppress
+from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -78,7 +79,7 @@ class Machines:
         self.locator = Locator(inside, memory.whereabouts, self.macs, self._entries_of, self._ask_anew)
         self._next_urgent_call = 0.0  # of `on_sighting`, in monotonic seconds
 
-        self._exposure: Exposure | None = None  # of the rules in force
+        self._last_exposure: Exposure | None = None  # of the rules in force
         self.found = FoundMachines(bindings=memory.macs)
         self._completed: dict[Endpoint, Endpoint] = {}  # the endpoints in force that have `found.additions`
         self._shared = SharedMacs(memory.shared)
@@ -207,7 +208,7 @@ class Machines:
 
     def expose(self, table: EndpointTable, policy: Policy, local: Collection[bytes]) -> EndpointTable:
         """Return `with_found` for rules that come into force, and look for their machines from now on."""
-        self._exposure = self._exposure_of(table, policy, local)
+        self._last_exposure = self._exposure_of(table, policy, local, self._last_exposure)
         if self._exposure is not None:
             self.follow()
         found = self._find(self._exposure)
@@ -215,16 +216,24 @@ class Machines:
         self.news.set()
         return with_additions(table, self._completed)
 
-    def _exposure_of(self, table: EndpointTable, policy: Policy, local: Collection[bytes]) -> Exposure | None:
+    @property
+    def _exposure(self) -> Exposure | None:
+        """The exposure of the rules in force, if they have exposed endpoints."""
+        return self._last_exposure if self._last_exposure and self._last_exposure.endpoints else None
+
+    def _exposure_of(
+        self, table: EndpointTable, policy: Policy, local: Collection[bytes], former: Exposure | None = None
+    ) -> Exposure | None:
+        """Return the exposure of some rules. That is the `former` one, if nothing has changed for it."""
         if not self.searched_links:
             return None
-        addresses = map(ip_address, local)
-        versions = {each.version for each in addresses if not (each.is_link_local or each.is_loopback)}
-        exposure = Exposure(table, policy, versions, self.locator.links())
-        return exposure if exposure.endpoints else None
+        versions, links = _versions_in_use(frozenset(local)), self.locator.links()
+        if former is not None and former.holds_for(table, policy, versions, links):
+            return former
+        return Exposure(table, policy, versions, links)
 
     def _find(self, exposure: Exposure | None) -> FoundMachines:
-        if exposure is None:
+        if exposure is None or not exposure.endpoints:
             # This host lacks its addresses during a boot and a shutdown, which must not make us forget.
             return FoundMachines(bindings=self.found.bindings)
         present, shared = self.present(), set(self._shared.proofs)
@@ -302,8 +311,7 @@ class Machines:
         elif self._search_pauses and now >= self._next_search:
             due |= missing
             self._next_search = now + max(self._search_pauses.pop(0), len(missing) / _SEARCHES_PER_SECOND)
-        for address in due:
-            neighbours.search(address)
+        neighbours.search(*due)
 
     def seconds_until_search(self) -> float | None:
         """Return when `investigate` will search again, if it will."""
@@ -338,6 +346,13 @@ class Machines:
         if self.locator.directory is None and self.inside:
             whereabouts = Whereabouts(self.locator.links())
         return MachineMemory(self.found.bindings, whereabouts, dict(self._shared.proofs))
+
+
+@lru_cache(1)  # A router has a few addresses on each link, and each arrival asks again.
+def _versions_in_use(local: frozenset[bytes]) -> frozenset[int]:
+    """Return the IP versions in which this host has an address that reaches beyond a link."""
+    addresses = map(ip_address, local)
+    return frozenset(each.version for each in addresses if not (each.is_link_local or each.is_loopback))
 
 
 def _worth_remembering(forgotten: Mapping[bytes, bytes], exposure: Exposure) -> dict[bytes, bytes]:

@@ -71,13 +71,44 @@ class FoundMachines(NamedTuple):
     suspects: Mapping[bytes, tuple[bytes, ...]] = {}  # the addresses of each MAC address that looks shared
 
 
+class _Basis(NamedTuple):
+    """All that an `Exposure` depends on. A machine that is listed by its MAC address can move without it."""
+
+    by_address: Sequence[Endpoint]  # those with IP addresses, also if these are all singled out now
+    host: Endpoint
+    listed_macs: set[bytes]
+    policy: Policy
+    versions: frozenset[int]
+    links: tuple[Link, ...]
+
+    @classmethod
+    def of(
+        cls, table: EndpointTable, policy: Policy, versions: Iterable[int], links: Iterable[Link]
+    ) -> _Basis:
+        """Return the part of some rules that matters here."""
+        by_address = [each for each in table.endpoints if each.prefixes or each.singled_out]
+        listed_macs = {mac for each in table.endpoints for mac in each.macs}
+        return cls(by_address, table.host, listed_macs, policy, frozenset(versions), tuple(links))
+
+
+class _Guess(NamedTuple):
+    """What the addresses of one MAC address say about it."""
+
+    owner: Endpoint | None = None  # the exposed endpoint that gets it
+    bindings: Mapping[bytes, bytes] = {}  # its share of those in `FoundMachines`
+    gaps: Mapping[str, str] = {}  # the same
+    is_suspect: bool = False  # It has an address of an exposed endpoint, but looks shared.
+
+
 class Exposure:
     """The exposed `endpoints` of a table, on a host that has addresses of some IP `versions`."""
 
     def __init__(
         self, table: EndpointTable, policy: Policy, versions: Collection[int], links: Iterable[Link]
     ) -> None:
-        self._table, self._rules_of = table, policy.selection
+        basis = self._basis = _Basis.of(table, policy, versions, links)
+        table = self._table = EndpointTable(basis.by_address, basis.host)
+        self._rules_of = policy.selection
         self.owner_of = table.find
         self._escapes = cache(_would_escape)  # Many endpoints have the same policies.
         # These are the policies of the networks into which a machine can slip, by IP version.
@@ -89,7 +120,7 @@ class Exposure:
         self.endpoints = set(filter(self._is_exposed, machines))
 
         self._covering: dict[Network, Endpoint] = {}  # the endpoint that gets each IPv6 prefix of a link
-        covered_links = [link for link in links if self._cover(link)]
+        covered_links = [link for link in basis.links if self._cover(link)]
         # The other endpoints on these links must not lose their IPv6 there, even if they are free.
         self._on_covered_links = _on_links(machines, covered_links)
         self.endpoints |= self._on_covered_links
@@ -97,10 +128,18 @@ class Exposure:
         self._only_singled_out: set[Endpoint] = set()
         self._add_singled_out(machines)
         self._gap_finder = GapFinder(table, policy, self.endpoints, self._covering)
+        # These are the last results of `_guess`, by its arguments. An arrival changes only one of them.
+        self._guesses: dict[tuple[bytes, tuple[bytes, ...], bool], _Guess] = {}
+
+    def holds_for(
+        self, table: EndpointTable, policy: Policy, versions: Collection[int], links: Iterable[Link]
+    ) -> bool:
+        """Tell whether these arguments would make the same exposure."""
+        return _Basis.of(table, policy, versions, links) == self._basis
 
     def _is_exposed(self, endpoint: Endpoint) -> bool:
         versions = []
-        if _ALL_OF_IPV6 not in endpoint.prefixes:  # A machine can take a new IPv6 address at any time.
+        if _ALL_OF_IPV6 not in endpoint.claims:  # A machine can take a new IPv6 address at any time.
             versions.append(6)
         if 4 not in endpoint.versions:
             versions.append(4)
@@ -149,33 +188,46 @@ class Exposure:
         `remembered` has the same for addresses that the kernel may have forgotten, although their machines
         are busy in the other IP version. `shared` are the MAC addresses that are known to prove nothing.
         """
-        by_mac: dict[bytes, dict[bytes, Endpoint | None]] = defaultdict(dict)
+        by_mac: dict[bytes, list[bytes]] = defaultdict(list)
         known = {**remembered, **neighbours}
         for address, mac in known.items():
-            if mac not in self._table.claims:
-                by_mac[mac][address] = self._table.find(address)
+            by_mac[mac].append(address)
 
         gateways = {route.gateway for route in routes}
         macs: dict[Endpoint, list[bytes]] = defaultdict(list)
         bindings: dict[bytes, bytes] = {}
         suspects: dict[bytes, tuple[bytes, ...]] = {}
-        taken_from: set[tuple[Endpoint, Endpoint]] = set()
-        for mac, owners in sorted(by_mac.items()):
-            is_single = mac not in shared and gateways.isdisjoint(owners)
-            if is_single and (endpoint := self._only_owner(owners)):
-                macs[endpoint].append(mac)
-                taken_from.update((endpoint, owner) for owner in owners.values() if owner)
-                bindings |= {address: mac for address, owner in owners.items() if owner is endpoint}
-            elif self.endpoints.intersection(owners.values()):
-                suspects[mac] = tuple(address for address in owners if address in neighbours)
+        gaps: dict[str, str] = {}
+        last_guesses, guesses = self._guesses, {}
+        for mac in sorted(by_mac.keys() - self._basis.listed_macs):
+            addresses = tuple(by_mac[mac])
+            facts = mac, addresses, mac not in shared and gateways.isdisjoint(addresses)
+            guess = guesses[facts] = last_guesses.get(facts) or self._guess(*facts)
+            if guess.owner:
+                macs[guess.owner].append(mac)
+                bindings |= guess.bindings
+                gaps |= guess.gaps
+            elif guess.is_suspect:
+                suspects[mac] = tuple(address for address in addresses if address in neighbours)
+        self._guesses = guesses
 
         additions = {endpoint: Additions(tuple(found)) for endpoint, found in macs.items()}
         for prefix, owner in self._covering.items():
             so_far = additions.get(owner, Additions())
             additions[owner] = so_far._replace(networks=(*so_far.networks, prefix))
 
-        gaps = self._gap_finder.lost_denials(taken_from) | self._gap_finder.gaps(suspects, routes, known)
+        gaps |= self._gap_finder.gaps(suspects, routes, known)
         return FoundMachines(additions, gaps, bindings, suspects)
+
+    def _guess(self, mac: bytes, addresses: Iterable[bytes], may_be_single: bool) -> _Guess:
+        """Find the endpoint of a MAC address. That of a router or a repeater is known not to be single."""
+        owners = {address: self._table.find(address) for address in addresses}
+        endpoint = self._only_owner(owners) if may_be_single else None
+        if endpoint is None:
+            return _Guess(is_suspect=not self.endpoints.isdisjoint(owners.values()))
+        bindings = {address: mac for address, owner in owners.items() if owner is endpoint}
+        taken_from = {(endpoint, owner) for owner in owners.values() if owner}
+        return _Guess(endpoint, bindings, self._gap_finder.lost_denials(taken_from))
 
     def _only_owner(self, owners: _Owners) -> Endpoint | None:
         """Return the exposed endpoint of a MAC address, if that belongs to a single machine."""

@@ -153,7 +153,7 @@ def _selected_as(endpoint: Endpoint, values: frozenset[str]) -> Endpoint:
     """Return an endpoint that the policies for some values of `reserved:client` select too."""
 
     def extended(surroundings: Surroundings) -> Surroundings:
-        return surroundings._replace(client_values=surroundings.client_values | values)
+        return surroundings._replace(machine_values=surroundings.machine_values | values)
 
     document, choice = _document_of(endpoint), endpoint.choice
     if choice is not None:

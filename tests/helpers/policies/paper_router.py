@@ -78,8 +78,8 @@ class PaperNeighbours:
                 table[address] = neighbours.Arrival(mac, link, next(self._router.clock))
         self.waiting.append(then)
 
-    def search(self, address):
-        self._router.searches.append(address)
+    def search(self, *addresses):
+        self._router.searches += addresses
 
 
 class PaperRouter:

@@ -3,15 +3,25 @@
 import json
 from contextlib import contextmanager
 from ipaddress import ip_address, ip_network
+from random import Random
 
 import pytest
+from helpers.commands.admin_world import World
 from helpers.counting import calls_of, steps_of
 from helpers.policies.paper_router import packed, paper_router
 from helpers.router.home import document
 
+from dnsproxy.daemon import last_machines
+from dnsproxy.daemon.moves import keeping_addresses
 from dnsproxy.firewall.maps import BINDINGS, BOUND, neighbour_sets
 from dnsproxy.linux.neighbours import Arrival
+from dnsproxy.rules import endpoints as endpoints_module
+from dnsproxy.rules.policy import Policy
+from dnsproxy.rules.query_limits import QueryLimits
+from dnsproxy.rules.snapshot import DnsSettings
+from dnsproxy.sources.clients import arrangement
 from dnsproxy.sources.clients.arrangement import with_all_sources
+from dnsproxy.sources.clients.other_version import Exposure
 from dnsproxy.sources.clients.surroundings import ClientDirectory
 from dnsproxy.sources.clients.whereabouts import Link, Sighting, Whereabouts
 from dnsproxy.sources.documents.loading import load
@@ -127,14 +137,130 @@ def test_only_an_endpoint_keeps_the_unseen_link_of_a_laptop_with_the_other_one(t
     assert may_ask_from(sets, 1, owner=0) == has_endpoint
 
 
-@pytest.mark.parametrize("listing", LISTINGS)
-def test_an_arrival_takes_at_most_twice_the_steps_at_twice_the_links_and_machines(tmp_path, listing):
+def depart(router, number):
+    router.see(mac_of(number), link_of(number))
+
+
+def change_link(router, number):
+    router.see(mac_of(number), 1, "10.1.0.99")
+
+
+def change_address(router, number):
+    router.see(mac_of(number), link_of(number), f"10.{link_of(number)}.0.99")
+
+
+@contextmanager
+def served_site(folder, links, listing):
+    """Yield a site whose rules an exchange and a plan follow, as in the daemon."""
+    with site(folder, links, listing) as router:
+        world = World()
+        world.enforce(router.rules.force)
+        router.rules.connect(world)
+        router.rules.keeping_addresses = lambda: keeping_addresses(world.exchange, world.plan, world.now)
+        arrive(router, 1)  # The first change of the rules has more to work out.
+        yield router
+
+
+# If one file or Endpoint has all machines, its parts are made again, which takes more steps for each.
+@pytest.mark.parametrize(
+    ("listing", "most"),
+    [
+        ("own files", 12),
+        ("both", 12),
+        ("addresses", 12),
+        ("one file", 40),
+        ("one Endpoint", 40),
+        ("an Endpoint and a file", 40),
+    ],
+)
+def test_an_arrival_takes_only_a_few_steps_for_each_other_machine(tmp_path, monkeypatch, listing, most):
+    monkeypatch.setattr(last_machines, "store", lambda *_: None)  # The daemon has a thread for this.
     steps = []
-    for links in (15, 30):
-        with site(tmp_path / str(links), links, LISTINGS[listing]) as router:
+    for links in (10, 20):
+        with served_site(tmp_path / str(links), links, LISTINGS[listing]) as router:
             steps.append(steps_of(lambda: arrive(router, 5)))
             assert "vlan2" in router.endpoint_at(address_of(5)).surroundings.files
-    assert steps[1] < 2.1 * steps[0]
+    assert (steps[1] - steps[0]) / (10 * MACHINES_OF_A_LINK) < most
+
+
+@pytest.mark.parametrize("listing", ["own files", "addresses"])
+@pytest.mark.parametrize(
+    ("change", "number"), [(arrive, 5), (depart, 6), (change_link, 6), (change_address, 6)]
+)
+def test_a_change_of_one_machine_judges_no_more_endpoints_at_a_larger_site(tmp_path, listing, change, number):
+    judging = [
+        (arrangement, "_directory_of"),
+        (arrangement._Holding, "endpoints"),
+        (Exposure, "_is_exposed"),
+        (Exposure, "_only_owner"),
+        (Policy, "terms"),
+        (endpoints_module, "as_text"),
+    ]
+    counts = []
+    for links in (3, 6):
+        with (
+            served_site(tmp_path / str(links), links, LISTINGS[listing]) as router,
+            pytest.MonkeyPatch.context() as monkeypatch,
+        ):
+            calls = {name: calls_of(monkeypatch, owner, name) for owner, name in judging}
+            change(router, number)
+        counts.append({name: len(made) for name, made in calls.items()})
+    assert counts[0] == counts[1]
+
+
+def test_a_found_mac_address_goes_to_an_endpoint_that_is_added_for_it(tmp_path):
+    with site(tmp_path / "site", 2, LISTINGS["addresses"]) as router:
+        assert router.endpoint_at(address_of(0)).found_macs == (packed(mac_of(0)),)
+        router.add("laptop", [mac_of(0)])
+        endpoints = router.rules.force.endpoints.endpoints
+    assert [each.name for each in endpoints if packed(mac_of(0)) in each.macs] == ["laptop"]
+
+
+def test_other_limits_reach_the_endpoints_that_an_arrival_has_left_alone(tmp_path):
+    with site(tmp_path / "site", 2, own_files) as router:
+        world = World()
+        world.enforce(router.rules.force)
+        router.rules.connect(world)
+        arrive(router, 1)
+        router.rules.set_dns(DnsSettings(limits=QueryLimits(strict=True)))
+    assert world.plan.places["default/d0"].view.limits.strict
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_endpoints_after_many_moves_are_those_of_a_start_at_the_same_places(seed):
+    random, macs = Random(seed), list(map(mac_of, range(8)))
+    links = tuple(Link(f"x{number}", (ip_network(f"10.{number}.0.0/24"),)) for number in range(3))
+    # The parts of the first two files compete for the name `tv-a-b`, and the third lacks its own name.
+    files = {"tv.yaml": short(*macs[:3]), "tv-a.yaml": short(*macs[3:5]), "fleet.yaml": short(macs[5])}
+    files |= {"endpoint.yaml": document("Endpoint", "fleet", macs=macs[6:])}
+    files |= {"a-b.yaml": short("10.1.0.0/24"), "b.yaml": short("10.2.0.0/24")}
+    table, policy = load(files.items())
+
+    def arranged(whereabouts):
+        found = with_all_sources(table.endpoints, policy.statements, whereabouts).endpoints
+        return [(each.key, each.clients, each.surroundings, each.choice) for each in found]
+
+    places, walk = {}, []
+    for _ in range(30):
+        places[packed(random.choice(macs))] = Sighting(random.choice(links), frozenset())
+        apart = frozenset([frozenset(macs[:1])] if random.random() < 0.1 else [])
+        walk.append(Whereabouts(links, frozenset(places.items()), apart))
+    in_turn = list(map(arranged, walk))
+    for whereabouts, found in zip(walk, in_turn, strict=True):
+        arrangement._arranger.cache_clear()
+        assert found == arranged(whereabouts)
+
+
+@pytest.mark.parametrize("size", [20, 40])
+def test_the_machines_that_are_singled_out_share_the_values_of_their_file(size):
+    addresses = list(map(address_of, range(size)))
+    table, policy = load(one_file(addresses).items())
+    granted = frozenset(map(ip_network, addresses))
+    endpoints = with_all_sources(table.endpoints, policy.statements, machines=granted).endpoints
+    around = [each.surroundings for each in endpoints if each.machine]
+    assert len(around) == size
+    assert len({id(each.client_values) for each in around}) == 1
+    assert {len(each.all_values - each.client_values) for each in around} == {1}
 
 
 @pytest.mark.parametrize("links", [5, 10])
