@@ -1,10 +1,13 @@
 """Which parts of a policy are errors under the user's rules, and which get only a note."""
 
+from dataclasses import replace
+
 import pytest
 
 from dnsproxy import config
 from dnsproxy.sources import flaws, inputs, set_limits
 from dnsproxy.sources.files import Loaded
+from dnsproxy.sources.grants import TimedGrant
 
 DENY_MAIL = "allow: [a.example.com]\ndeny: ['0.0.0.0/0:25']"
 
@@ -87,9 +90,47 @@ def test_a_denial_is_flawed_if_another_client_can_put_its_network_into_the_set(
     assert all(f"can open this through the shared set {SHARED}" in str(each) for each in found)
 
 
+@pytest.mark.parametrize(
+    ("denied", "other", "numbers"),
+    [
+        ("20.1.0.0/16", "allow: []", [1, 2, 3]),
+        ("10.0.0.0/8", "allow: [pc.example.com]", [2]),  # Only a local name opens private addresses.
+        ("20.1.0.0/16", "allow: [pc.example.com]", []),  # The policy would still open it.
+    ],
+)
+def test_a_flaw_has_the_grants_whose_end_would_cure_it(denied, other, numbers):
+    site, files = sharing(denied, other)
+    timed = []
+    for number, name in enumerate(["a.example.com", "nas.lan", "b.example.com"], start=1):
+        pattern, grant = TimedGrant(number, "default/pc", name, None, "root", 600, 0, 600).for_policy()
+        timed.append((pattern, replace(grant, sets=(SHARED,))))
+    files.policy.grant({"default/pc": tuple(timed)})
+    (flaw,) = flaws.of(site, files)
+    assert list(flaw.grants) == numbers
+
+
 def test_the_error_of_a_shared_set_names_the_entry_that_opens_the_network():
     (flaw,) = flaws.of(*sharing("10.0.0.0/8", "allow:\n- pc.example.com\n- nas.lan"))
     assert "a lookup of default/pc, such as for nas.lan in pc.yaml:5" in flaw.problem.message
+
+
+@pytest.mark.parametrize(
+    ("denied", "other", "numbers"),
+    [
+        ("20.1.0.0/16", "allow: []", [1, 2, 3]),
+        ("10.0.0.0/8", "allow: [pc.example.com]", [2]),  # Only a local name opens private addresses.
+        ("20.1.0.0/16", "allow: [pc.example.com]", []),  # The policy would still open it.
+    ],
+)
+def test_a_flaw_has_the_grants_whose_end_would_cure_it(denied, other, numbers):
+    site, files = sharing(denied, other)
+    timed = []
+    for number, name in enumerate(["a.example.com", "nas.lan", "b.example.com"], start=1):
+        pattern, grant = TimedGrant(number, "default/pc", name, None, "root", 600, 0, 600).for_policy()
+        timed.append((pattern, replace(grant, sets=(SHARED,))))
+    files.policy.grant({"default/pc": tuple(timed)})
+    (flaw,) = flaws.of(site, files)
+    assert list(flaw.grants) == numbers
 
 
 def test_the_error_of_a_shared_set_names_all_who_have_to_get_the_denial():
