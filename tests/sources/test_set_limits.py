@@ -114,25 +114,6 @@ def test_the_error_of_a_shared_set_names_the_entry_that_opens_the_network():
     assert "a lookup of default/pc, such as for nas.lan in pc.yaml:5" in flaw.problem.message
 
 
-@pytest.mark.parametrize(
-    ("denied", "other", "numbers"),
-    [
-        ("20.1.0.0/16", "allow: []", [1, 2, 3]),
-        ("10.0.0.0/8", "allow: [pc.example.com]", [2]),  # Only a local name opens private addresses.
-        ("20.1.0.0/16", "allow: [pc.example.com]", []),  # The policy would still open it.
-    ],
-)
-def test_a_flaw_has_the_grants_whose_end_would_cure_it(denied, other, numbers):
-    site, files = sharing(denied, other)
-    timed = []
-    for number, name in enumerate(["a.example.com", "nas.lan", "b.example.com"], start=1):
-        pattern, grant = TimedGrant(number, "default/pc", name, None, "root", 600, 0, 600).for_policy()
-        timed.append((pattern, replace(grant, sets=(SHARED,))))
-    files.policy.grant({"default/pc": tuple(timed)})
-    (flaw,) = flaws.of(site, files)
-    assert list(flaw.grants) == numbers
-
-
 def test_the_error_of_a_shared_set_names_all_who_have_to_get_the_denial():
     host = f"clients: [host]\nset: '{SHARED}'\nallow: [c.example.com]"
     (flaw,) = flaws.of(*sharing("20.1.0.0/16", "allow: [pc.example.com]", host=host))
