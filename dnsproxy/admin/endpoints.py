@@ -14,6 +14,7 @@ from dnsproxy.explain.why.special_cases import caveat_of
 from dnsproxy.rules.clients import as_text
 from dnsproxy.rules.listed import no_rows
 from dnsproxy.sources.clients.singling import is_one_machine, macs_of_document
+from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -73,8 +74,9 @@ class EndpointDetail(EndpointRow):
 
 def endpoints(state: State, key: str | None = None) -> Steps:
     """List all endpoints, or the one with a key."""
-    chosen = (each for each in state.endpoints().endpoints if key in (None, each.key))
-    return in_steps((10 * TEXT_COST, [row(state, each)]) for each in chosen)
+    chosen = [each for each in state.endpoints().endpoints if key in (None, each.key)]
+    neighbours = state.endpoints().neighbours_by_key(chosen)
+    return in_steps((10 * TEXT_COST, [row(state, each, neighbours[each.key])]) for each in chosen)
 
 
 def endpoint(
@@ -95,11 +97,12 @@ def endpoint(
             if len(used) % SHORT == 0:
                 yield []
     sets = [str(spec) for spec, _ in sets_with_owner(state, found.key)]
-    yield [EndpointDetail(**vars(row(state, found)), rules=listed, sets=sets, uses=used)]
+    listed_row = row(state, found, state.endpoints().neighbours_of(found))
+    yield [EndpointDetail(**vars(listed_row), rules=listed, sets=sets, uses=used)]
 
 
-def row(state: State, each: Endpoint) -> EndpointRow:
-    """Return one endpoint."""
+def row(state: State, each: Endpoint, neighbours: list[bytes]) -> EndpointRow:
+    """Return one endpoint, whose machines have the packed addresses `neighbours`."""
     caches = state.plan.caches
     cache, zombies = caches.endpoints.get(each.key), caches.zombies.get(each.key)
     caveat = caveat_of(state, each)
@@ -132,7 +135,7 @@ def row(state: State, each: Endpoint) -> EndpointRow:
         users=[user.name for user in each.users],
         files=sorted(statement.name for statement in state.plan.policy.selecting(each) if statement.clients),
         inherited=inherited,
-        neighbours=state.neighbours_of(each),
+        neighbours=list(map(to_text, neighbours)),
         machine=as_text(each.machine) if each.machine else None,
         has_many_machines=not (is_one_machine(each) or macs_of_document(each)),
     )

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 from helpers.commands.admin_world import CI, HOST, POLICY, WEB, World, rows
+from helpers.router.home import document
 
 from dnsproxy.admin.endpoints import endpoints
 
@@ -64,3 +67,14 @@ def test_an_endpoint_with_only_a_block_list_has_a_policy(spec, blocks):
     world = World(f"clients: [10.0.0.0/8]\n{spec}\n")
     found = {row["endpoint-id"]: (row["has-policy"], row["blocks"]) for row in rows(endpoints(world.state))}
     assert found == {HOST: (False, False), "default/policies": (True, blocks)}
+
+
+@pytest.mark.parametrize("size", [2, 20])
+def test_the_list_walks_the_neighbour_table_once_for_all_machines(monkeypatch, size):
+    macs = [bytes((2, 0, 0, 0, 0, number)) for number in range(size)]
+    world = World(POLICY + "".join(document("Endpoint", f"m{mac[5]}", macs=[mac.hex(":")]) for mac in macs))
+    neighbours = mock.Mock(wraps={bytes((10, 77, 0, mac[5])): mac for mac in macs})
+    monkeypatch.setattr(world.state.endpoints(), "_neighbours", neighbours)
+    found = {row["endpoint-id"]: row["neighbours"] for row in rows(endpoints(world.state))}
+    assert [found[f"default/m{at}"] for at in range(size)] == [[f"10.77.0.{at}"] for at in range(size)]
+    assert neighbours.items.call_count == 1

@@ -6,6 +6,7 @@ No packet is sent here. tests/e2e/test_own_rules.py compares such verdicts with 
 import asyncio
 import re
 import subprocess
+from collections import defaultdict
 from ipaddress import ip_address
 from socket import IPPROTO_ICMP, IPPROTO_TCP, IPPROTO_UDP
 from unittest.mock import patch
@@ -378,9 +379,15 @@ def test_a_second_firewall_is_opened_for_one_port_of_the_endpoint_and_not_for_it
     assert router.reached(SSH) == router.reached(who="neighbour") == []
 
 
+def pretend_neighbour(monkeypatch, address):
+    """Let every endpoint's MAC address have an IP address."""
+    packed = ip_address(address).packed
+    monkeypatch.setattr(EndpointTable, "neighbours_by_key", lambda *_: defaultdict(lambda: [packed]))
+
+
 def test_a_fix_for_everybody_over_ipv4_opens_nothing_over_ipv6(monkeypatch):
     router = Router(by_hand(SETS, "accept", "forward") + FILL + second_table(hook="forward"), "everybody")
-    monkeypatch.setattr(EndpointTable, "neighbours_of", lambda *_: [ip_address("10.1.0.9").packed])
+    pretend_neighbour(monkeypatch, "10.1.0.9")
     follow(lambda: router.answer(ALLOWED).fix)
     assert router.reached() == [ALLOWED]
     assert router.reached(SSH) == []
@@ -390,7 +397,7 @@ def test_a_fix_for_everybody_over_ipv4_opens_nothing_over_ipv6(monkeypatch):
 def test_firewalld_is_not_told_to_forward_from_every_address(monkeypatch):
     script = by_hand(SETS, hook="forward") + FILL + FIREWALLD.replace('"client"', '"other"')
     router = Router(script, "everybody")
-    monkeypatch.setattr(EndpointTable, "neighbours_of", lambda *_: [ip_address("10.1.0.9").packed])
+    pretend_neighbour(monkeypatch, "10.1.0.9")
     fix = router.answer(ALLOWED, port=None).fix
     assert "firewall-cmd --list-all-policies" in fix
     assert "repeat" not in fix
@@ -400,7 +407,7 @@ def test_firewalld_is_not_told_to_forward_from_every_address(monkeypatch):
 def test_firewalld_admits_everybody_only_to_the_address_that_was_asked_for(monkeypatch, client, source):
     refusing = nft("table inet firewalld { chain input { type filter hook input priority 10; reject; }; }")
     router = Router("ip route add 10.2.0.0/24 via 10.1.0.2\n" + refusing, "everybody")
-    monkeypatch.setattr(EndpointTable, "neighbours_of", lambda *_: [ip_address(client).packed])
+    pretend_neighbour(monkeypatch, client)
     fix = router.answer("10.1.0.1", SSH, local=True).fix
     assert f"source address={source} destination address=10.1.0.1 port port=22" in fix
     assert fix.count("--add-rich-rule") == 1

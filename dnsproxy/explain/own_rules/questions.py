@@ -46,10 +46,11 @@ def _suspects(daemon: Daemon) -> Iterator[Suspect]:
     from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
 
     links = senders.HostLinks()
+    neighbours = daemon.endpoints().neighbours_by_key(endpoint for endpoint, _ in found)
     for endpoint, leak in found:
         denied = [(each.protocol, each.first) for each in leak.ports if each.protocol in PROTOCOLS]
         if denied or not leak.ports:
-            sender = senders.Sender.of(daemon, endpoint, links)
+            sender = senders.Sender.of(daemon, endpoint, links, neighbours[endpoint.key])
             sets = list(daemon.plan.named_sets([leak.set_name]))
             yield inspection.Suspect(
                 sender, leak.address, denied[0] if denied else HTTPS, leak.set_name, sets
@@ -70,7 +71,8 @@ async def about_connection(daemon: Daemon, endpoint: Endpoint, flow: Flow) -> An
     from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
 
     clients = [client.source for client in daemon.exchange.clients.of(endpoint)]
-    sender = senders.Sender.of(daemon, endpoint, senders.HostLinks(), clients)
+    neighbours = daemon.endpoints().neighbours_of(endpoint)
+    sender = senders.Sender.of(daemon, endpoint, senders.HostLinks(), neighbours, clients)
     return await asyncio.to_thread(inspection.try_connection, sender, flow, daemon.settings)
 
 
@@ -88,7 +90,8 @@ async def _inspect(daemon: Daemon, endpoints: Sequence[Endpoint], suspects: Sequ
     from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
 
     links = senders.HostLinks()
-    described = [senders.Sender.of(daemon, endpoint, links) for endpoint in endpoints]
+    neighbours = daemon.endpoints().neighbours_by_key(endpoints)
+    described = [senders.Sender.of(daemon, each, links, neighbours[each.key]) for each in endpoints]
     servers = list(daemon.servers())
     return await asyncio.to_thread(inspection.inspect, described, servers, daemon.settings, suspects)
 
