@@ -87,7 +87,9 @@ class _Basis(NamedTuple):
     ) -> _Basis:
         """Return the part of some rules that matters here."""
         by_address = [each for each in table.endpoints if each.prefixes or each.singled_out]
-        listed_macs = {mac for each in table.endpoints for mac in each.macs}
+        listed_macs: set[bytes] = set()
+        for endpoint in table.endpoints:
+            listed_macs.update(endpoint.macs)
         return cls(by_address, table.host, listed_macs, policy, frozenset(versions), tuple(links))
 
 
