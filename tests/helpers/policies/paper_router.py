@@ -21,6 +21,7 @@ from dnsproxy.sources.clients import machines, sightings
 from dnsproxy.sources.clients.whereabouts import Link
 from dnsproxy.sources.files import load_documents
 from dnsproxy.sources.grants import AUDIT
+from dnsproxy.sources.reach import reached_by_file, short_files
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.wire import names
 from helpers.commands.admin_world import World
@@ -228,6 +229,8 @@ class PaperRouter:
         table = last_machines.as_in_daemon(*loaded, self.settings, self.rules.grants.machines())
         endpoint = who._replace(endpoint=table.claims[who.endpoint.key]).as_endpoint()
         policy = PolicyVersions(self.settings).policy(texts, table.endpoints)
+        if who.file:
+            reached_by_file(policy, table.endpoints, short_files(policy.statements)[who.file.name])
         change = saving.change_for([(saving.read_entry(name)[0], "")], texts, policy, endpoint, self.policies)
         change.path.write_text(change.after)
         self.rules.change(self.settings.policy, load_documents(self.settings))

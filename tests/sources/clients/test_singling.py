@@ -8,7 +8,10 @@ import pytest
 from helpers.policies.paper_router import REPEATER, paper_router
 from helpers.router.home import document, native
 
+from dnsproxy.explain.entries.recipients import Recipient
+from dnsproxy.rules.default_sets import default_sets
 from dnsproxy.sources.grants import RECORD_KEPT
+from dnsproxy.sources.reach import short_files
 from dnsproxy.util.waiting import first
 from dnsproxy.wire import names
 
@@ -358,3 +361,32 @@ def test_names_that_are_saved_for_a_block_list_start_no_audit_of_its_free_machin
     free = router.rules.force.policy.selection(router.endpoint_at("10.1.0.20"))
     assert (free.restricted, free.audited, len(paths)) == (False, False, 1)
     assert (who_gets(router, "first.test"), who_gets(router, "other.test")) == (["tv", "pc"], ["pc"])
+
+
+@pytest.mark.parametrize(
+    ("set_of_pc", "filled", "remark"),
+    [
+        (None, {"4#inet#fw#tv"}, "go into 4#inet#fw#tv, and your firewall rules decide the ports"),
+        ("4#inet#fw#tv", {"4#inet#fw#tv"}, "go into 4#inet#fw#tv, and your firewall rules decide the ports"),
+        ("4#inet#fw#pc", set(), "none of your sets, because default/pc and default/tv do not fill the same"),
+    ],
+    ids=["beside a free machine", "the same sets", "different sets"],
+)
+def test_names_that_are_saved_for_a_block_list_fill_the_sets_of_its_restricted_machines(
+    router, set_of_pc, filled, remark
+):
+    files = {
+        "house.yaml": short(*NETWORK, deny=["ads.test"]),
+        "tv.yaml": short(TV, set="4#inet#fw#tv", allow=["a.test"]),
+    }
+    if set_of_pc:
+        files["pc.yaml"] = short(PC, set=set_of_pc, allow=["a.test"])
+    router.edit(files)
+    paths = {router.save("house", name).path for name in ("first.test", "second.test")}
+    policy, tv = router.rules.force.policy, router.endpoint_at("10.1.0.5")
+    for name in "first.test", "second.test":
+        grants = policy.view(tv).grants(names.from_text(name)).grants
+        assert {each for grant in grants for each in grant.sets} == filled
+    assert (len(paths), who_gets(router, "other.test")) == (1, [] if set_of_pc else ["pc"])
+    house = Recipient(tv, file=short_files(policy.statements)["house"]).as_endpoint()
+    assert remark in default_sets(policy, house).remark()
