@@ -23,15 +23,11 @@ REVIEWED = 2_000
 REFUSED = 1_000
 # These are the requests of dnsproxy/admin/dashboard/stream.js.
 ROUTINE = "status", "endpoints", "clients", "domains", "grants", "totals"
-LISTS = {
+LISTS_OF_LAST_RELEASE = {
     "the list of refusals": ("seen/latest",),
     "a search in that list": ("seen/latest?text=n7.",),
-    "the latest lookups": ("lookups/latest",),
 }
-LISTS_OF_LAST_RELEASE = {
-    "the list of refusals": ("seen?verdict=denied&allowed=false&most=60",),
-    "the search for those that are allowed by now": ("seen?verdict=denied&allowed=true&most=600",),
-}
+LISTS = LISTS_OF_LAST_RELEASE | {"the latest lookups": ("lookups/latest",)}
 
 
 def main() -> None:

@@ -17,6 +17,8 @@ from helpers.router.firewall_world import control_group
 from helpers.router.sites import numbered, site
 from releases.scenario import LAST_RELEASE, with_code_of
 
+from dnsproxy import __version__
+
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
 POLICY = """
@@ -262,12 +264,12 @@ def test_the_last_release_takes_over_and_the_senders_are_still_there_afterwards(
     checkout.mkdir()
     audited.curl("backup.service", "http://198.51.100.113")
     audited.events(type="connection")
-    for patch in with_code_of(LAST_RELEASE, checkout), "pass":
+    for patch, version in (with_code_of(LAST_RELEASE, checkout), LAST_RELEASE.version), ("pass", __version__):
         former, made.log = made.proxy, made.directory / f"{len(patch)}.log"
         made.start(audited.own_group, "--take-over", patch=patch)
         assert former.wait(PATIENCE) == 0
         status = made.admin("GET", "/v1/status")
-        assert (status["version"] == LAST_RELEASE.version, problems(status)) == (patch != "pass", [])
+        assert (status["version"], problems(status)) == (version, [])
     audited.curl("www.service", "http://198.51.100.113")
     audited.events(2, type="connection")
     (row,) = made.admin("GET", "/v1/seen")

@@ -44,7 +44,9 @@ class Release(NamedTuple):
 RELEASE_0_12 = Release("6f84f1fd", "0.12.0")
 # It gave other names to the clients of short files, and its sets had no twins.
 RELEASE_0_13 = Release("8226ed9a", "0.13.0")
-LAST_RELEASE = RELEASE_0_13
+# Its rules for sets ended connections by conntrack labels, and an address meant all machines of its endpoint.
+RELEASE_0_14 = Release("175fbb7d", "0.14.0")
+LAST_RELEASE = RELEASE_0_14
 
 FILES = {
     "zone": """
@@ -106,7 +108,8 @@ def with_code_of(release, folder):
     """Unpack a release into a folder, and return the patch with which `site.start` runs it."""
     extract(release.source, folder)
     first_in_path = f"import sys; sys.path.insert(0, {str(folder)!r})"
-    return f"{first_in_path}; import dnsproxy; assert dnsproxy.__version__ == {release.version!r}"
+    # The version would prove nothing, since the working tree has that of the last release until the next.
+    return f"{first_in_path}; import dnsproxy; assert dnsproxy.__file__.startswith({str(folder)!r})"
 
 
 def with_preload(folder):

@@ -6,9 +6,16 @@ import json
 import tarfile
 from pathlib import Path
 
+from releases.scenario import LAST_RELEASE, RELEASE_0_13
 from system.box import run
 from system.cache import cached
 from system.image import project_image
+
+from dnsproxy import __version__
+
+# A chart chooses its image and updates its CRDs by the version, so an upgrade needs two different ones.
+# The working tree has that of the last release until the next is prepared.
+OLDER_RELEASE = RELEASE_0_13 if LAST_RELEASE.version == __version__ else LAST_RELEASE
 
 
 def released_chart(release, folder):

@@ -11,7 +11,7 @@ from itertools import product
 
 import pytest
 import yaml
-from releases.scenario import LAST_RELEASE, RELEASE_0_12
+from releases.scenario import RELEASE_0_12
 from system.box import wait_for
 from system.pods import (
     AGENTS,
@@ -34,7 +34,7 @@ from system.pods import (
     to,
     wrong,
 )
-from system.released import released_chart, released_image
+from system.released import OLDER_RELEASE, released_chart, released_image
 
 from dnsproxy import __version__
 from dnsproxy.state.journal import Batch
@@ -123,7 +123,7 @@ def follow_guide(cluster, heading):
 @pytest.fixture(scope="module")
 def images_by_version(cluster):
     """Give the nodes the images under the tags that their charts choose by themselves."""
-    for release in RELEASE_0_12, LAST_RELEASE:
+    for release in RELEASE_0_12, OLDER_RELEASE:
         cluster.load(released_image(release))
     for node in cluster.nodes.values():
         image = image_on(node)
@@ -157,7 +157,7 @@ def assert_agents_enforce(cluster, version):
 
 @pytest.mark.parametrize(
     ("release", "reuses_values"),
-    [(RELEASE_0_12, True), (LAST_RELEASE, True), (LAST_RELEASE, False)],
+    [(RELEASE_0_12, True), (OLDER_RELEASE, True), (OLDER_RELEASE, False)],
     ids=["reused values of 0.12.0", "reused values", "given values"],
 )
 def test_an_upgrade_and_its_rollback_lose_no_policy_lookup_or_connection(

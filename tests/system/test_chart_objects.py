@@ -8,7 +8,7 @@ import yaml
 from releases.scenario import LAST_RELEASE, RELEASE_0_12
 from system.cluster import Cluster
 from system.pods import TREE
-from system.released import released_chart
+from system.released import OLDER_RELEASE, released_chart
 
 from dnsproxy import __version__, config
 from dnsproxy.dyndns import detect, models
@@ -199,7 +199,7 @@ def test_managed_crds_of_others_are_left_alone_and_none_is_deleted(cluster):
 def test_older_crds_of_ours_get_a_job_that_may_change_only_them(cluster, tmp_path):
     older = yaml.safe_load((CHART / "crds/egresspolicies.yaml").read_text())
     older["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["description"] = "Defined by dnsproxy 0.2.9"
-    cluster.apply(older, (released_chart(LAST_RELEASE, tmp_path) / "crds/domains.yaml").read_text())
+    cluster.apply(older, (released_chart(OLDER_RELEASE, tmp_path) / "crds/domains.yaml").read_text())
     cluster.apply(of_another_program(GROUPS))
     cluster.helm("install", "test", CHART, *MANAGED, "--set=controller.enabled=true")
     (job,) = cluster.get("jobs")["items"]
