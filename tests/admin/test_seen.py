@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import cycle
+from unittest import mock
 
 import pytest
 from helpers.commands.admin_world import CI, POLICY, WEB, World, rows
@@ -91,6 +92,22 @@ async def test_all_refusals_are_searched_and_counted_but_only_the_latest_are_lis
     assert await further("10.1.0.5") == (set(), 6)
     for text in "192.0.2.7:8883", "shop/web":
         assert await further(text) == ({8883}, 0)
+
+
+async def test_a_search_finds_a_machine_by_its_present_address_in_one_walk_of_the_neighbours(monkeypatch):
+    macs = [bytes((2, 0, 0, 0, 0, number)) for number in range(5)]
+    machines = (document("Endpoint", f"m{mac[5]}", macs=[mac.hex(":")]) for mac in macs)
+    policies = (native(f"m{number}", "allowed.test") for number in range(5))
+    world = World("".join([POLICY, *machines, *policies]))
+    keys = [f"default/m{number}" for number in range(5)] + [WEB] * LATEST
+    for port, key in enumerate(keys, 8000):
+        world.now += 1
+        world.exchange.seen.connection(key, (from_text("192.0.2.7"), 6, port), [], world.now, audited=False)
+    neighbours = mock.Mock(wraps={bytes((10, 77, 0, mac[5])): mac for mac in macs})
+    monkeypatch.setattr(world.state.endpoints(), "_neighbours", neighbours)
+    found = await latest_refusals(world.state, "10.77.0.3")
+    assert [row.port for row in found.latest[LATEST:]] == [8003]
+    assert neighbours.items.call_count == 1
 
 
 async def test_the_latest_refusals_of_all_endpoints_are_ordered_by_their_last_try():
