@@ -151,6 +151,7 @@ NEIGHBOURS = {
 }
 # Only during these do the client's answers have new addresses, whose work would hide the row's own.
 EDITS = "reload", "allow"
+AUDITS = "audit", "POST /v1/audits"
 STREAM_SECONDS = 1.0  # for which `monitor` and its route run
 LOOKUP_PAUSE, SLOW = 0.05, 1.0  # seconds
 
@@ -195,6 +196,8 @@ class Meter:
         (self.site.directory / "body").write_text(json.dumps({"files": files, "lists": lists}))
         labels = *COMMANDS, *all_routes(), *NEIGHBOURS, *PROGRAMS, ALONE
         for label in filter(re.compile(only).search, labels):
+            if label.startswith(AUDITS) and not self.site.model.allows_timed_audits:
+                continue
             if label == "reload":
                 shutil.copy(new / "t0.yaml", policy)
             elif label == ALONE or label.startswith("serve"):

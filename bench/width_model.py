@@ -45,6 +45,11 @@ class WideModel(Model):
     own_rules: ClassVar[str] = OWN_RULES
     own_settings: ClassVar[dict[str, object]] = {"firewall": {}}  # beside those rules
 
+    @property
+    def allows_timed_audits(self) -> bool:
+        """Whether `audit` works. It takes no set of the user's that several Endpoints fill."""
+        return not self.has_own_sets
+
     def documents(self) -> Iterator[dict[str, object]]:
         """Yield nothing, because `write` gives each team a file of its own."""
         yield from ()
@@ -104,6 +109,11 @@ class ShortFileModel(WideModel):
 
     own_rules: ClassVar[str] = OWN_RULES + TWINS
     own_settings: ClassVar[dict[str, object]] = {"firewall": {}, "sets": {"with_ports": SETS}}
+
+    @property
+    def allows_timed_audits(self) -> bool:
+        """Whether `audit` works. It always does, since the clients of short files may share their sets."""
+        return True
 
     def write(self, directory: Path) -> None:
         """Write the policy directory."""

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import pytest
 from helpers.commands.admin_world import CI, POLICY, World, plain
+from helpers.router.home import document
 
-from dnsproxy.admin.grants import row
+from dnsproxy.admin.grants import audit, row
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.explain.entries.recipients import Recipient
 
 DENIAL = """---
 apiVersion: cilium.io/v2
@@ -65,3 +68,12 @@ async def test_under_own_rules_a_grant_says_what_they_need_and_when_it_cannot_en
 async def test_a_grant_for_another_port_or_for_all_endpoints_has_no_such_note():
     assert (await allowed(name="www.example.com", port=80))["notes"] == []
     assert (await allowed(name="www.example.com", endpoint=None))["notes"] == []
+
+
+async def test_an_audit_that_can_take_none_of_the_users_sets_says_why():
+    shared = document("EgressPolicy", "all", endpointSelector={}, set="4#inet#fw#all", allow=["a.test"])
+    first = document("Endpoint", "first", addresses=["10.1.0.5"])
+    world = World(first + document("Endpoint", "second", addresses=["10.1.0.6"]) + shared)
+    world.plan.governs = lambda _: False
+    with pytest.raises(DnsproxyError, match=r"default/second also fills 4#inet#fw#all.*Instead, lift"):
+        await audit(world.state, [Recipient(world.state.endpoints().named("first"))], 600, "root")
