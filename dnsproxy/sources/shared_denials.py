@@ -62,9 +62,7 @@ class Leak(NamedTuple):
     fillers: tuple[str, ...]  # the keys of all such endpoints, with one for those that are alike
     address: bytes  # one of the addresses that can be opened
     ports: tuple[PortRange, ...]  # those that are denied; empty if all are
-    grants: frozenset[
-        int
-    ]  # the numbers of the grants whose end would close it; empty if a policy opens it too
+    grants: frozenset[int]  # the numbers of those that open it; empty if a policy opens it too
 
 
 class _Opening(NamedTuple):
