@@ -77,7 +77,7 @@ class _Basis(NamedTuple):
     by_address: Sequence[Endpoint]  # those with IP addresses, also if these are all singled out now
     host: Endpoint
     listed_macs: set[bytes]
-    policy: Policy
+    policy: Policy  # Its grants and timed audits change in place, so no exposure may depend on those.
     versions: frozenset[int]
     links: tuple[Link, ...]
 
