@@ -184,7 +184,7 @@ class RulesOfInit(UsersRules):
     def change_rules(self):
         network = in_table(self.table, NETWORK_CHAIN.replace("lan0", "lan"))
         self.write(RULES_OF_INIT, (TREE / "config/host/rules.nft").read_text() + network)
-        step = re.search("Load the file once with `(.*?)`, and then run `(.*?)`", CHANGELOG)
+        step = re.search("Check the file with `(.*?)`, and then run `(.*?)`", CHANGELOG)
         self.sh("\n".join(step.groups()))
 
     def restore_rules(self):
