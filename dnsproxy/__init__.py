@@ -6,7 +6,7 @@ so that the commands start fast.
 
 from importlib import import_module
 
-__version__ = "0.14.0"
+__version__ = "0.15.0"
 __all__ = ["DnsproxyError", "DocumentError", "Endpoint", "Event", "Policies", "Proxy", "Verdict", "serve"]
 
 TYPE_CHECKING = False  # Type checkers know this name, and importing `typing` for it would take time.

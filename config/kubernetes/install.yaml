@@ -169,7 +169,7 @@ spec:
               public: true
             policy:
               directory: /etc/dnsproxy/policies.d
-        image: "localhost/dnsproxy:0.14.0"
+        image: "localhost/dnsproxy:0.15.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
@@ -207,7 +207,7 @@ spec:
         args: [chart, gate, "/etc/cni/net.d", "/opt/cni/bin", "/var/lib/dnsproxy", $(NODE_NAME)]
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-        image: "localhost/dnsproxy:0.14.0"
+        image: "localhost/dnsproxy:0.15.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:

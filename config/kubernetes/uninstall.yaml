@@ -86,7 +86,7 @@ spec:
       - name: cleanup
         args: [uninstall, node, /run/dnsproxy/removed]
         env: [{name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}]
-        image: "localhost/dnsproxy:0.14.0"
+        image: "localhost/dnsproxy:0.15.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
@@ -131,7 +131,7 @@ spec:
       imagePullSecrets: []
       containers:
       - name: uninstall
-        image: "localhost/dnsproxy:0.14.0"
+        image: "localhost/dnsproxy:0.15.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         resources: {requests: {cpu: 10m, memory: 64Mi}}

@@ -39,7 +39,7 @@ spec:
     schema:
       openAPIV3Schema:
         type: object
-        description: Defined by dnsproxy 0.14.0
+        description: Defined by dnsproxy 0.15.0
         properties:
           apiVersion:
             type: string
