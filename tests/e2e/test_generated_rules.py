@@ -343,6 +343,28 @@ def test_a_file_for_everybody_is_judged_on_the_links_from_which_clients_have_ask
     assert list(trial.findings()) == codes
     assert ("restrict default/client" in headline(site)) == (not codes)
 
+    with (site.policies / "endpoints.yaml").open("a") as endpoints:
+        endpoints.write(document("Endpoint", "more", addresses=["10.2.0.9"]))
+    site.admin("POST", "/v1/reload")  # The proxy now meets all its clients anew.
+    assert list(trial.findings()) == codes
+
+
+@pytest.mark.parametrize(("rule", "is_open"), [("", True), ("iif client meta nfproto ipv6 reject", False)])
+def test_a_file_for_everybody_is_judged_over_ipv6_although_its_clients_ask_over_ipv4(rule, is_open):
+    with network() as site:  # On the shared one, the client has asked over IPv6 before.
+        trial = Trial(site, Setup(only_ipv4(rule), ("0.0.0.0/0", "::/0"), (FIRST,)))
+        assert passes_over_ipv6(site, STRANGER[6]) == is_open
+        assert (OPEN in trial.findings()) == is_open
+
+
+def test_a_file_for_everybody_is_judged_for_a_client_behind_another_router():
+    with network() as site:
+        site.client.address("router", "10.9.0.5/32")
+        site.router.route("10.9.0.0/24", FIRST)
+        rules = forward(f"{REPLIES}; {SETS}; ip saddr 10.1.0.0/24 reject", "accept")
+        trial = Trial(site, Setup(rules, ("0.0.0.0/0",), ("10.9.0.5",)))
+        assert "from 10.9.0.5" in trial.findings()[OPEN]["message"]
+
 
 @pytest.mark.parametrize(
     ("route", "rule"),
