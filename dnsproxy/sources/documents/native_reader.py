@@ -1,6 +1,6 @@
 """Turns an EgressPolicy into one statement. Cilium's reader uses `PolicyReader` and `dns_rules` too.
 
-The names of a list file stay in its table, and listed.py makes their entries on demand.
+The names of a list file stay in its table, and rules/listed.py makes their entries on demand.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import TYPE_CHECKING
 
-from dnsproxy.rules.clients import Clients, are_additions
+from dnsproxy.rules.clients import Clients
 from dnsproxy.rules.grants import Grant
 from dnsproxy.rules.listed import entries_of, has_list
 from dnsproxy.rules.peers import ANYONE, Access, Peers, Rule
@@ -97,7 +97,7 @@ def native_statement(source: Object, policy: EgressPolicy, lists: Lists | None =
     # The names under both `allow` and `resolve` may be queried, but only `allow` opens connections.
     statement.sets = policy.sets
     # A name that is saved for a block list must neither restrict its free machines, nor start their audit.
-    statement.default_deny = not are_additions(statement.named_clients)
+    statement.default_deny = not statement.is_addition
     names: list[tuple[Pattern, Rule]] = []
     for key, entries in (("allow", spec.allow), ("resolve", spec.resolve)):
         if not entries:

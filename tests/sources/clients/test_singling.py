@@ -9,7 +9,7 @@ from helpers.policies.paper_router import REPEATER, paper_router
 from helpers.router.home import document, native
 
 from dnsproxy.explain.entries.recipients import Recipient
-from dnsproxy.rules.default_sets import default_sets
+from dnsproxy.rules.default_sets import DefaultSets, default_sets
 from dnsproxy.sources.grants import RECORD_KEPT
 from dnsproxy.sources.reach import short_files
 from dnsproxy.util.waiting import first
@@ -390,3 +390,34 @@ def test_names_that_are_saved_for_a_block_list_fill_the_sets_of_its_restricted_m
     assert (len(paths), who_gets(router, "other.test")) == (1, [] if set_of_pc else ["pc"])
     house = Recipient(tv, file=short_files(policy.statements)["house"]).as_endpoint()
     assert remark in default_sets(policy, house).remark()
+
+
+@pytest.mark.parametrize("later", [{}, {"pc.yaml": short(PC, allow=["a.test"])}], ids=["free", "restricted"])
+def test_a_name_that_is_saved_for_a_block_list_changes_no_default_sets(router, later):
+    policy_of_tv = document(
+        "EgressPolicy",
+        "tv",
+        endpointSelector={"matchLabels": {"app": "tv"}},
+        set="4#inet#fw#tv",
+        allow=["a.test"],
+    )
+    tv = document("Endpoint", "tv", addresses=["10.1.0.5", "fd00:1::5"]) + policy_of_tv
+    files = {"house.yaml": short(*NETWORK, deny=["ads.test"]), "tv.yaml": tv}
+    router.edit(files)
+    router.grant("10.1.0.5", "granted.test")
+    saved = router.save("house", "first.test")
+    router.edit({**files, saved.path.name: saved.after, **later})
+
+    policy, tv = router.rules.force.policy, router.endpoint_at("10.1.0.5")
+    for name in "granted.test", "first.test":
+        assert [grant.sets for grant in policy.view(tv).grants(names.from_text(name)).grants] == [
+            ("4#inet#fw#tv",)
+        ]
+    assert default_sets(policy, router.endpoint_at("10.1.0.20")) == DefaultSets()
+
+
+def test_a_name_that_is_saved_for_a_block_list_gives_no_machine_the_sets_of_another(router):
+    tv, pc = short(TV, set="4#inet#fw#tv", allow=["a.test"]), short(PC, allow=["a.test"])
+    router.edit({"house.yaml": short(*NETWORK, deny=["ads.test"]), "tv.yaml": tv, "pc.yaml": pc})
+    assert len({router.save("house", name).path for name in ("first.test", "second.test")}) == 1
+    assert not router.rules.force.policy.selection(router.endpoint_at("10.1.0.20")).sets
