@@ -27,7 +27,7 @@ from dnsproxy.admin.page import Logins
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Container, Sequence
+    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
     from aiohttp.typedefs import Handler, Middleware
     from prometheus_client import CollectorRegistry
@@ -90,24 +90,26 @@ async def answer(
 @asynccontextmanager
 async def _serving(app: web.Application, sock: socket.socket) -> AsyncIterator[None]:
     loop = asyncio.get_running_loop()
-    busy: set[asyncio.Transport | None] = set()  # A request's transport is None once its client has gone.
+    # A request's transport is None once its client has gone.
+    requests: dict[asyncio.Transport | None, web.Request] = {}
 
     @web.middleware
-    async def note_busy(request: web.Request, handler: Handler) -> web.StreamResponse:
-        busy.add(transport := request.transport)
+    async def note_request(request: web.Request, handler: Handler) -> web.StreamResponse:
+        transport = request.transport
+        requests[transport] = request
         try:
             return await handler(request)
         finally:
-            busy.discard(transport)
+            requests.pop(transport, None)
 
-    app.middlewares.append(note_busy)
+    app.middlewares.append(note_request)
     runner = web.AppRunner(app, access_log=None, logger=log, shutdown_timeout=SHUTDOWN)
     await runner.setup()
     answering = runner.server
     assert answering is not None, "a runner that is set up"
 
     def meet() -> asyncio.BaseProtocol:
-        has_room = len(answering.connections) < CONNECTIONS or _evict(answering, busy)
+        has_room = len(answering.connections) < CONNECTIONS or _evict(answering, requests)
         return answering() if has_room else _Full()
 
     listening = loop.create_unix_server if sock.family == socket.AF_UNIX else loop.create_server
@@ -119,8 +121,10 @@ async def _serving(app: web.Application, sock: socket.socket) -> AsyncIterator[N
         await runner.cleanup()
 
 
-def _evict(answering: web.Server, busy: Container[asyncio.Transport | None]) -> bool:
+def _evict(answering: web.Server, requests: Mapping[asyncio.Transport | None, web.Request]) -> bool:
     """Close the oldest idle connection, so that idle clients cannot lock out others."""
+    # A client that has sent only a part of its request may never send the rest, so it counts as idle.
+    busy = {transport for transport, request in requests.items() if request.content.is_eof()}
     handlers = {handler.transport: handler for handler in answering.connections if handler.transport}
     idle = [transport for transport in handlers if transport not in busy and not transport.is_closing()]
     if not idle:

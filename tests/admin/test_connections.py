@@ -147,10 +147,18 @@ def test_which_hosts_are_here(host, here):
     assert connections._is_here(host) is here
 
 
-async def test_idle_connections_do_not_keep_others_out():
+@pytest.mark.parametrize(
+    "sent",
+    [b"", b"GET /livez HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n"],
+    ids=["nothing", "a request without its body"],
+)
+async def test_idle_connections_do_not_keep_others_out(sent):
     port = free_port()
     async with server.serve(World().state, metrics=("127.0.0.1", port)), aiohttp.ClientSession() as session:
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(connections.CONNECTIONS)]
+        for reader, writer in silent if sent else ():
+            writer.write(sent)
+            await soon(reader.readuntil(b"100 Continue\r\n\r\n"))  # The server now waits for the body.
         async with session.get(f"http://127.0.0.1:{port}/livez") as answer:
             assert answer.status == 200
         reader, writer = silent[0]
