@@ -137,6 +137,19 @@ async def test_refusals_keep_their_order_although_the_two_clocks_are_never_read_
     assert [row.name for row in found.latest] == asked[::-1]
 
 
+def test_a_long_pause_between_the_two_clocks_is_not_taken_for_a_clock_that_was_set():
+    world = World()
+    ahead = world.state.ahead()
+
+    def wall_and_pause():
+        wall = world.wall()
+        world.now += 5
+        return wall
+
+    world.state.wall = wall_and_pause
+    assert world.state.ahead() == ahead
+
+
 @pytest.mark.parametrize(("step", "shown"), [(3600, "T03:03:20."), (-1, "T02:03:19.")])
 def test_the_times_follow_a_clock_that_was_set(step, shown):
     world = World()
