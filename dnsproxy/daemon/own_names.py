@@ -18,8 +18,11 @@ from dnsproxy.rules.pattern import is_sayable
 from dnsproxy.util import files
 from dnsproxy.wire import message, names
 from dnsproxy.wire.addresses import TAILSCALE, to_text
+from dnsproxy.wire.offsets import RCODE_BYTE, RCODE_MASK
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from dnsproxy.dyndns.lookup import AskDns
     from dnsproxy.namemanager.plan import Plan
 
@@ -28,7 +31,10 @@ _QUERY_TYPES: Final[dict[int, tuple[int, ...]]] = {socket.AF_INET: (A,), socket.
 
 
 async def look_up(plan: Plan, ask_upstream: AskDns, hostname: str, family: int) -> list[str]:
-    """Ask the upstream servers for a name's addresses, which opens nothing. [] leaves it to the system."""
+    """Ask the upstream servers for a name's addresses, which opens nothing.
+
+    [] leaves the name to the system. socket.gaierror means that the system must not be asked either.
+    """
     if not is_sayable(hostname):  # It is an address.
         return []
     name = names.from_text(hostname)
@@ -44,13 +50,23 @@ async def look_up(plan: Plan, ask_upstream: AskDns, hostname: str, family: int) 
         return []
 
     query_types = _QUERY_TYPES.get(family, (A, AAAA))
+    replies = await asyncio.gather(*(ask_upstream(hostname, qtype) for qtype in query_types))
+    answers = list(filter(None, replies))
     addresses: list[str] = []
-    for answer in await asyncio.gather(*(ask_upstream(hostname, qtype) for qtype in query_types)):
-        if answer:
-            with suppress(FormError):
-                packed, *_ = message.read_answer(answer, end_of_question(name), name)
-                addresses += map(to_text, packed)
+    for answer in answers:
+        with suppress(FormError):
+            packed, *_ = message.read_answer(answer, end_of_question(name), name)
+            addresses += map(to_text, packed)
+    # The system would ask the same servers through the proxy, and an audit would learn that for the host.
+    if not addresses and not _may_be_known_locally(hostname, answers):
+        raise socket.gaierror(socket.EAI_AGAIN, f"the upstream servers gave no address for {hostname}")
     return addresses
+
+
+def _may_be_known_locally(hostname: str, answers: Sequence[bytes]) -> bool:
+    """Tell whether a search list, multicast DNS or a local resolver may have a name that the servers lack."""
+    is_unknown = any(answer[RCODE_BYTE] & RCODE_MASK == message.NXDOMAIN for answer in answers)
+    return is_unknown or "." not in hostname or hostname.lower().endswith(".local")
 
 
 async def _asks_other_machines(plan: Plan) -> bool:

@@ -39,6 +39,9 @@ def mark(sock: socket.socket) -> None:
 
 
 async def addresses_of(host: str, family: int) -> list[str]:
-    """Return the addresses that the daemon finds for a host. Without any, the caller asks the system."""
+    """Return the addresses that the daemon finds for a host. Without any, the caller asks the system.
+
+    socket.gaierror means that the name cannot be resolved at present.
+    """
     traffic = _current.get()
     return [] if traffic is None else await traffic.look_up(host, family)

@@ -104,6 +104,16 @@ def test_an_audit_learns_none_of_these_names(host):
     assert not any(word in learned for word in (*NAMES, SERVICES))
 
 
+def test_an_audit_learns_none_of_these_names_while_the_upstream_server_fails(host):
+    """That is usual at a boot, since the daemon starts before the network."""
+    failing = (
+        "table inet down { chain out { type filter hook output priority 0; ip daddr 192.0.2.53 reject; }; }"
+    )
+    start(host, AUDIT, f"{SETS}\n{failing}")
+    wait_for(lambda: "cannot resolve" in run(host, "domains", "show", "home.example.com"), "the failure")
+    assert not host.admin("GET", "/v1/seen?endpoint=host")
+
+
 def test_listed_names_pass_rules_that_accept_the_mark_only_on_port_53(host):
     start(host, ENFORCED.replace("www.example.com", ", ".join(NAMES)), ONLY_PORT_53)
     await_requests(host)
