@@ -300,6 +300,33 @@ def test_sets_that_restrict_nothing_get_only_the_finding_about_queries(site, tex
     assert "names are blocked" not in why(site, STRANGER[4])["answer"]
 
 
+@pytest.mark.parametrize("version", [4, 6])
+def test_why_names_the_endpoint_that_has_put_an_address_into_a_shared_set(site, version):
+    of_client = policy("client", name="more")
+    load(site, Ruleset(by_hand(f"{BASICS}; {QUERIES}; {SETS}")), policy(allow=["a.test"]) + of_client)
+    site.router.run("nft", "insert rule inet filter output oifname client accept")
+    resolve(site, "client")
+
+    assert arrives(site, site.router, Probe(ALLOWED[version], 443))
+    assert why(site, f"[{ALLOWED[version]}]:443")["answer"].endswith(
+        f": default/client may use {NAMES[version]}, which has put it into the set inet filter "
+        f"allowed{version}, and your rules accept it on port 443/tcp"
+    )
+
+
+@pytest.mark.parametrize("listed", [["10.1.0.0/24"], ["10.1.0.5"]], ids=["a network", "a machine"])
+def test_the_rule_that_why_gives_for_an_address_opens_it_to_that_machine_alone(site, listed):
+    rules = by_hand(f"ct state established accept; {SETS}", hook="forward")
+    load(site, Ruleset(rules, endpoint="client", client={"addresses": listed}))
+    advice = why(site, f"{STRANGER[4]}:443", "10.1.0.5")["advice"]
+    rule, chain = re.search("with `(.*)` at the start of the chain (.*)", advice).groups()
+    assert rule == f"ip saddr 10.1.0.5 ip daddr {STRANGER[4]} tcp dport 443 accept"
+
+    assert not arrives(site, site.client, Probe(STRANGER[4], 443))
+    site.router.run("nft", f"insert rule {chain} {rule}")
+    assert arrives(site, site.client, Probe(STRANGER[4], 443))
+
+
 def test_an_exception_for_https_is_no_fault_but_is_told(site):
     load(site, Ruleset(by_hand(f"{BASICS}; {QUERIES}; tcp dport 443 accept; {SETS}")))
     assert [(each["code"], each["severity"]) for each in findings(site)] == [("rules-exception", "note")]

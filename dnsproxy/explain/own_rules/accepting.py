@@ -15,10 +15,12 @@ if TYPE_CHECKING:
 _IPV6_EXTENSIONS: Final = 0, 43, 44, 60  # hop-by-hop options, routing, fragment and destination options
 
 
-def accepting_rule(address: str, port: Port | None) -> str:
+def accepting_rule(address: str, port: Port | None, sender: str = "") -> str:
     """Return a rule such as `ip daddr 192.0.2.1 tcp dport 7 accept`. Without a port, it accepts all."""
     is_ipv6 = ":" in address
-    words = ["ip6" if is_ipv6 else "ip", "daddr", address]
+    header = "ip6" if is_ipv6 else "ip"
+    words = [f"{header} saddr {sender}"] if sender else []
+    words.append(f"{header} daddr {address}")
     if port and port[0] == icmp.BY_VERSION[6 if is_ipv6 else 4]:
         message = "echo-request" if port in icmp.PINGS else port[1]
         words.append(f"{'icmpv6' if is_ipv6 else 'icmp'} type {message}")

@@ -317,14 +317,21 @@ def _advice_to_ask_proxy(facts: Facts) -> str:
     return f"# {step}; a rule for {facts.address} would open a way around the proxy"
 
 
+def _advice_to_accept(address: str, facts: Facts) -> str:
+    """Return the advice for an address without a name, which only a rule of the user's can open."""
+    rule = accepting_rule(address, facts.port, facts.sender)
+    # An `accept` in another chain would not help, since a packet has to pass every chain at its hook.
+    place = f" at the start of {facts.refuser}" if facts.refuser else ""
+    return f"# only names fill your sets: accept {address} in your firewall rules, with `{rule}`{place}"
+
+
 def _with_sets(answer: str, proposal: Proposal, facts: Facts) -> Explanation:
     """Return the explanation for a proposal, with what the entry does for the user's own sets."""
     sets = facts.default_sets
     if proposal.is_address and facts.sets_only:
         if facts.port and facts.port[1] == addresses.DNS_PORT:
             return Explanation(answer, _advice_to_ask_proxy(facts))
-        advice = f"# only names fill your sets: accept {proposal.subject} in your firewall rules"
-        return Explanation(answer, f"{advice}, with `{accepting_rule(proposal.subject, facts.port)}`")
+        return Explanation(answer, _advice_to_accept(proposal.subject, facts))
     if proposal.is_address or proposal.ports == ():  # Neither kind of entry fills a set.
         return MissingRule.of(answer, proposal, facts)
     is_in_file = facts.home is homes.Home.FILE

@@ -130,9 +130,9 @@ class FirewallFacts:
     sets_have_ports: bool = False  # those sets have twins for the entries with ports
     accepted_on: Port | None = None  # the port on which these rules certainly let the connection pass
     rules_are_unknown: bool = False  # we cannot tell what these rules do with the connection
-    proxy_address: str = (
-        ""  # the address at which a client that has chosen another DNS server reaches this host
-    )
+    refuser: str = ""  # the chain of these rules that refuses an address which is in no set
+    sender: str = ""  # the address or network by which these rules can tell the client from others
+    proxy_address: str = ""  # where a client that has chosen another DNS server reaches this host
     lacks_listener: bool = False  # the proxy does not listen on port 53 of that address
     own_element: str = ""  # the set into which the user has put the address
     unloaded: str = ""  # why the rules of the endpoint cannot be loaded

@@ -17,9 +17,11 @@ from dnsproxy.explain.own_rules import questions
 from dnsproxy.explain.why import judge
 from dnsproxy.explain.why.causes import on_port
 from dnsproxy.explain.why.inquiry import elements_with, upstreams_for
+from dnsproxy.explain.why.refusals import plain
 from dnsproxy.explain.why.surroundings import CONNECTION, QUERIES, Obstacle
 from dnsproxy.linux import rtnetlink
 from dnsproxy.rules import own_sets
+from dnsproxy.rules.compiled import version_of
 from dnsproxy.wire.addresses import DNS_PORT, from_text, to_text
 
 if TYPE_CHECKING:
@@ -34,6 +36,8 @@ def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer
     """Add what the user's rules certainly do, which outweighs what the sets suggest."""
     if facts.sets_only and inquiry.port and inquiry.port[1] == DNS_PORT:
         facts = _with_way_to_proxy(state, inquiry, facts)
+    if facts.sets_only and inquiry.address:
+        facts = replace(facts, sender=_sender_for_rule(state, inquiry))
     is_in_sets = _is_in_sets(state, inquiry, facts)
     # `answer.sets` have the address in the kernel. If we have not put it there, the user has.
     applied = state.plan.kernel.applied
@@ -57,7 +61,7 @@ def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer
             problem += f" {on_port(port)}"
         return replace(facts, obstacle=Obstacle(problem, answer.fix, subject=CONNECTION))
     if answer.refuser:  # Even rules that use none of the sets may refuse an address.
-        return replace(facts, free="")
+        return replace(facts, free="", refuser=answer.refuser)
     # The rules do not see the connection, or we cannot tell what they do with it.
     if not answer.passes:
         return replace(facts, rules_are_unknown=bool(answer.doubt))
@@ -66,7 +70,35 @@ def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer
     facts = replace(facts, barred="")  # A denial only keeps an address out of the sets.
     if is_meant_to_pass or facts.free:
         return replace(facts, accepted_on=port)
-    return replace(facts, free=f"it is in none of your sets, but your rules accept it {on_port(port)}")
+    accepted = f"your rules accept it {on_port(port)}"
+    if entered := _entered_by_another(state, inquiry):
+        return replace(facts, free=f"{entered}, and {accepted}")
+    return replace(facts, free=f"it is in none of your sets, but {accepted}")
+
+
+def _entered_by_another(state: Daemon, inquiry: Inquiry) -> str:
+    """Return how another endpoint has put the address into a set of the user's, or ""."""
+    others = (place for place in state.plan.places.values() if place is not inquiry.place)
+    for place in others:
+        for name in place.names(inquiry.address):
+            elements = elements_with(state, place, place.view.grants(name), inquiry.address)
+            if spec := next((each.spec for each in elements if not each.spec.ours), None):
+                return f"{place.key} may use {plain(name)}, which has put it into the set {spec}"
+    return ""
+
+
+def _sender_for_rule(state: Daemon, inquiry: Inquiry) -> str:
+    """Return the address or network by which a rule can match just the client in question, or ""."""
+    endpoint, version = inquiry.endpoint, version_of(inquiry.address)
+    if endpoint.is_host or endpoint.managed:  # The address of a container soon passes to another one.
+        return ""
+    with suppress(ValueError):  # The user has named no machine, or has given its MAC address.
+        if ip_address(state.machine_in_question).version == version:
+            return state.machine_in_question
+    listed = [each for each in endpoint.prefixes if each.version == version]
+    if len(listed) != 1:
+        return ""
+    return str(listed[0][0] if listed[0].num_addresses == 1 else listed[0])
 
 
 def _with_way_to_proxy(state: Daemon, inquiry: Inquiry, facts: FirewallFacts) -> FirewallFacts:
