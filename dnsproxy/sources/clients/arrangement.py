@@ -13,7 +13,7 @@ So listing a machine in a further file never takes a file away from it. Three st
 
     surroundings.py   finds the files and the Endpoints that are *around* each client
     this file         makes an endpoint of the clients that belong together and have equal surroundings
-    selection.py      gives that endpoint the policies of all its surroundings (`StatementFinder`)
+    rules/selection.py      gives that endpoint the policies of all its surroundings (`StatementFinder`)
 
 The main exception concerns MAC addresses, since a machine can choose its IP address. If a policy restricts it
 by its MAC address, a file that lists its present address, but not its whole link, adds restrictions and

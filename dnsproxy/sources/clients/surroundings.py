@@ -18,9 +18,9 @@ now is only *chosen*:
     the link is 192.168.1.0/24        ads.yaml lists 192.168.1.0/24       certain
     the machine has 192.168.1.5       office.yaml lists 192.168.1.0/28    chosen
 
-selection.py gives a machine both, unless it is restricted by its MAC address. Then the chosen policies only
-add their restrictions. A machine that was never seen may turn up anywhere, so every link restricts it. One
-that is on several links, as on a trunk, has around it all that it would have on each of them.
+rules/selection.py gives a machine both, unless it is restricted by its MAC address. Then the chosen policies
+only add their restrictions. A machine that was never seen may turn up anywhere, so every link restricts it.
+One that is on several links, as on a trunk, has around it all that it would have on each of them.
 """
 
 from __future__ import annotations
