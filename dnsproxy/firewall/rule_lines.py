@@ -113,7 +113,7 @@ def for_table(sets: Sequence[UserSet], mark: int, *, has_zones: bool = True) -> 
         lines.append(f"{zone_chain(mark)}   # {KEEPS_APART}")
     return {
         f"Add this to your table {sets[0].table}": lines,
-        "Only if your chain at the hook `output` refuses anything, begin it with this": [
+        "Only if your chain at the hook `output` would refuse these packets, begin it with this": [
             'oifname "lo" accept   # queries for the proxy, and its answers',
             *redirected_queries(family),
             f"meta mark {mark} accept   # the queries of dnsproxy to its DNS servers",
