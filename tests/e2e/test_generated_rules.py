@@ -363,6 +363,7 @@ def test_a_file_for_everybody_is_judged_for_a_client_behind_another_router():
         site.router.route("10.9.0.0/24", FIRST)
         rules = forward(f"{REPLIES}; {SETS}; ip saddr 10.1.0.0/24 reject", "accept")
         trial = Trial(site, Setup(rules, ("0.0.0.0/0",), ("10.9.0.5",)))
+        site.client.run("dig", "-b", FIRST, "@10.1.0.1", "known.example.com")
         assert "from 10.9.0.5" in trial.findings()[OPEN]["message"]
 
 
