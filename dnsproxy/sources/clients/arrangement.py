@@ -11,9 +11,9 @@ share their policies, chains and sets. Each query and each packet belongs to at 
 
 So listing a machine in a further file never takes a file away from it. Three steps see to that, without I/O:
 
-    surroundings.py   finds the files and the Endpoints that are *around* each client
-    this file         makes an endpoint of the clients that belong together and have equal surroundings
-    rules/selection.py      gives that endpoint the policies of all its surroundings (`StatementFinder`)
+    surroundings.py      finds the files and the Endpoints that are *around* each client
+    this file            makes an endpoint of the clients that belong together and have equal surroundings
+    rules/selection.py   gives that endpoint the policies of all its surroundings (`StatementFinder`)
 
 The main exception concerns MAC addresses, since a machine can choose its IP address. If a policy restricts it
 by its MAC address, a file that lists its present address, but not its whole link, adds restrictions and

@@ -421,3 +421,11 @@ def test_a_name_that_is_saved_for_a_block_list_gives_no_machine_the_sets_of_anot
     router.edit({"house.yaml": short(*NETWORK, deny=["ads.test"]), "tv.yaml": tv, "pc.yaml": pc})
     assert len({router.save("house", name).path for name in ("first.test", "second.test")}) == 1
     assert not router.rules.force.policy.selection(router.endpoint_at("10.1.0.20")).sets
+
+
+def test_a_machine_that_does_not_get_a_name_of_a_block_list_has_no_say_in_its_sets(router):
+    """The pc is restricted by its MAC address, so a file for its present address allows it nothing."""
+    tv, pc = short("10.1.0.5", set="4#inet#fw#tv", allow=["a.test"]), short(PC, allow=["a.test"])
+    router.edit({"house.yaml": short("10.1.0.0/27", deny=["ads.test"]), "tv.yaml": tv, "pc.yaml": pc})
+    assert 'set: ["4#inet#fw#tv"]' in router.save("house", "first.test").after
+    assert [router.resolves_at(each, "first.test") for each in ("10.1.0.5", "10.1.0.20")] == [True, False]
