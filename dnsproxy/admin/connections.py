@@ -123,14 +123,14 @@ async def _serving(app: web.Application, sock: socket.socket) -> AsyncIterator[N
 
 def _evict(answering: web.Server, requests: Mapping[asyncio.Transport | None, web.Request]) -> bool:
     """Close the oldest idle connection, so that idle clients cannot lock out others."""
-    # A client that has sent only a part of its request may never send the rest, so it counts as idle.
+    # A connection is busy only once its request has come in full.
     busy = {transport for transport, request in requests.items() if request.content.is_eof()}
     handlers = {handler.transport: handler for handler in answering.connections if handler.transport}
     idle = [transport for transport in handlers if transport not in busy and not transport.is_closing()]
     if not idle:
         return False
-    # A client that is still reading a long answer goes last. It is not spared, since it may never read on.
-    evicted = min(idle, key=lambda each: each.get_write_buffer_size() > 0)
+    # A client that is still sending or reading goes last. It is not spared, since it may never go on.
+    evicted = min(idle, key=lambda each: each in requests or each.get_write_buffer_size() > 0)
     handlers[evicted].force_close()
     evicted.abort()  # It leaves the connections in the loop's next turn.
     return True

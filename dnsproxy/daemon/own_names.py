@@ -66,7 +66,8 @@ async def look_up(plan: Plan, ask_upstream: AskDns, hostname: str, family: int) 
 def _may_be_known_locally(hostname: str, answers: Sequence[bytes]) -> bool:
     """Tell whether a search list, multicast DNS or a local resolver may have a name that the servers lack."""
     is_unknown = any(answer[RCODE_BYTE] & RCODE_MASK == message.NXDOMAIN for answer in answers)
-    return is_unknown or "." not in hostname or hostname.lower().endswith(".local")
+    *subdomains, top_level = hostname.lower().removesuffix(".").split(".")
+    return is_unknown or not subdomains or top_level in ("local", "localhost")
 
 
 async def _asks_other_machines(plan: Plan) -> bool:
