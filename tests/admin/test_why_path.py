@@ -96,7 +96,7 @@ async def test_refusing_an_address_in_no_set_is_a_fault_only_without_a_policy(ex
     [
         (f"{ADDRESS}:22", None, "your firewall rules accept it on port 22/tcp"),
         (ADDRESS, (6, 25), "your firewall rules accept it on port 25/tcp"),
-        (IN_NO_SET, None, "none of your sets, but your rules accept it on port 443/tcp"),
+        (IN_NO_SET, None, "none of its sets, but your rules accept it on port 443/tcp"),
     ],
 )
 async def test_the_answer_says_on_which_port_the_rules_accept(explain, target, open_port, expected):

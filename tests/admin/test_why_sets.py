@@ -59,7 +59,7 @@ def answer(monkeypatch):
 
 async def test_only_the_named_sets_count_if_the_rules_read_no_others(answer):
     assert "is in the sets" in await answer("video.example.com", Answer(passes=True))
-    assert "none of your sets, but your rules accept" in await answer("api.example.com", Answer(passes=True))
+    assert "none of its sets, but your rules accept" in await answer("api.example.com", Answer(passes=True))
 
 
 async def test_our_element_is_not_called_the_users_even_on_a_closed_port(answer):

@@ -314,17 +314,43 @@ def test_why_names_the_endpoint_that_has_put_an_address_into_a_shared_set(site, 
     )
 
 
-@pytest.mark.parametrize("listed", [["10.1.0.0/24"], ["10.1.0.5"]], ids=["a network", "a machine"])
-def test_the_rule_that_why_gives_for_an_address_opens_it_to_that_machine_alone(site, listed):
-    rules = by_hand(f"ct state established accept; {SETS}", hook="forward")
-    load(site, Ruleset(rules, endpoint="client", client={"addresses": listed}))
-    advice = why(site, f"{STRANGER[4]}:443", "10.1.0.5")["advice"]
-    rule, chain = re.search("with `(.*)` at the start of the chain (.*)", advice).groups()
-    assert rule == f"ip saddr 10.1.0.5 ip daddr {STRANGER[4]} tcp dport 443 accept"
+def test_why_blames_no_set_that_is_meant_for_another_endpoint(site):
+    theirs = "set theirs { type ipv4_addr; }"
+    rules = by_hand(f"{BASICS}; {QUERIES}; oifname client accept; tcp dport 443 accept; {SETS}", more=theirs)
+    of_client = policy("client", sets=["4#inet#filter#theirs"], name="more", allow=[NAMES[4]])
+    load(site, Ruleset(rules), policy(allow=["a.test"]) + of_client)
+    assert site.client.run("dig", "+short", "@10.1.0.1", NAMES[4]).stdout.split() == [ALLOWED[4]]
+    assert "none of its sets, but your rules accept" in why(site, f"{ALLOWED[4]}:443")["answer"]
 
-    assert not arrives(site, site.client, Probe(STRANGER[4], 443))
+
+@pytest.mark.parametrize(
+    ("client", "who", "version", "match"),
+    [
+        ({"addresses": ["10.1.0.0/24"]}, "10.1.0.5", 4, "ip saddr 10.1.0.5"),
+        ({"addresses": ["10.1.0.0/24"]}, "client", 4, "ip saddr 10.1.0.0/24"),
+        ({"addresses": ["10.1.0.5"]}, "client", 4, "ip saddr 10.1.0.5"),
+        ({"addresses": ["10.1.0.0/24", "fd00:1::/64"]}, "10.1.0.5", 6, f"ether saddr {sites.SAMPLE_MAC}"),
+        ({"macs": [sites.SAMPLE_MAC]}, sites.SAMPLE_MAC, 4, f"ether saddr {sites.SAMPLE_MAC}"),
+    ],
+    ids=["a machine in a network", "a network", "a machine", "the other IP version", "a MAC address"],
+)
+def test_the_rule_that_why_gives_for_an_address_is_for_that_client_alone(site, client, who, version, match):
+    rules = by_hand(f"ct state established accept; {SETS}", hook="forward")
+    load(site, Ruleset(rules, endpoint="client", client=client))
+    site.client.run("dig", "@10.1.0.1", NAMES[4])
+    advice = why(site, f"[{STRANGER[version]}]:443", who)["advice"]
+    rule, chain = re.search("with `(.*)` at the start of the chain (.*)", advice).groups()
+    assert re.fullmatch(f"{match} ip6? daddr {STRANGER[version]} tcp dport 443 accept", rule)
+
+    assert not arrives(site, site.client, Probe(STRANGER[version], 443))
     site.router.run("nft", f"insert rule {chain} {rule}")
-    assert arrives(site, site.client, Probe(STRANGER[4], 443))
+    assert arrives(site, site.client, Probe(STRANGER[version], 443))
+
+
+def test_why_says_if_its_rule_for_an_address_admits_every_sender(site):
+    rules = by_hand(f"ct state established accept; {SETS}", hook="forward")
+    load(site, Ruleset(rules, endpoint="client", client={"addresses": ["10.1.0.0/25", "10.2.0.0/25"]}))
+    assert "admits every sender" in why(site, f"{STRANGER[4]}:443", "client")["advice"]
 
 
 def test_an_exception_for_https_is_no_fault_but_is_told(site):

@@ -7,20 +7,27 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.namemanager.elements import PROTOCOLS
 from dnsproxy.rules import icmp
+from dnsproxy.rules.compiled import version_of
+from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
-    from dnsproxy.rules.compiled import Port
-    from dnsproxy.sources.documents.documents import Allow
+    from collections.abc import Iterable, Sequence
 
+    from dnsproxy.rules.compiled import Port
+    from dnsproxy.rules.endpoints import EndpointTable
+    from dnsproxy.sources.documents.documents import Allow
+    from dnsproxy.wire.addresses import Network
+
+FOR_EVERY_SENDER: Final = "that rule admits every sender, so begin it with a match for this one"
+_SOURCE: Final = {4: "ip saddr", 6: "ip6 saddr"}
+_MAC_SIZE: Final = 6
 _IPV6_EXTENSIONS: Final = 0, 43, 44, 60  # hop-by-hop options, routing, fragment and destination options
 
 
-def accepting_rule(address: str, port: Port | None, sender: str = "") -> str:
+def accepting_rule(address: str, port: Port | None) -> str:
     """Return a rule such as `ip daddr 192.0.2.1 tcp dport 7 accept`. Without a port, it accepts all."""
     is_ipv6 = ":" in address
-    header = "ip6" if is_ipv6 else "ip"
-    words = [f"{header} saddr {sender}"] if sender else []
-    words.append(f"{header} daddr {address}")
+    words = ["ip6" if is_ipv6 else "ip", "daddr", address]
     if port and port[0] == icmp.BY_VERSION[6 if is_ipv6 else 4]:
         message = "echo-request" if port in icmp.PINGS else port[1]
         words.append(f"{'icmpv6' if is_ipv6 else 'icmp'} type {message}")
@@ -48,3 +55,20 @@ def rules_for_entry(entry: Allow) -> str:
         elif protocol == icmp.BY_VERSION[6 if is_ipv6 else 4]:  # A ping has a protocol for each IP version.
             rules.append(rule)
     return "; ".join(rules)
+
+
+def machine_match(addresses: Sequence[bytes], version: int, table: EndpointTable) -> str | None:
+    """Return a match for the packets of one machine, given some of its packed IP and MAC addresses."""
+    for address in addresses:
+        if len(address) != _MAC_SIZE and version_of(address) == version:
+            return f"{_SOURCE[version]} {to_text(address)}"
+    for address in addresses:
+        if mac := address if len(address) == _MAC_SIZE else table.mac_at(address):
+            return f"ether saddr {mac.hex(':')}"
+    return None
+
+
+def networks_match(networks: Iterable[Network], version: int) -> str | None:
+    """Return a match for the packets from some networks, if just one of them has that IP version."""
+    fitting = [network for network in networks if network.version == version]
+    return f"{_SOURCE[version]} {fitting[0]}" if len(fitting) == 1 else None

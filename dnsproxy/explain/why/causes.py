@@ -42,7 +42,7 @@ from dnsproxy.explain.entries.proposal import (
     is_reverse,
     propose,
 )
-from dnsproxy.explain.own_rules.accepting import accepting_rule
+from dnsproxy.explain.own_rules.accepting import FOR_EVERY_SENDER, accepting_rule
 from dnsproxy.explain.why import judge, listed_names
 from dnsproxy.explain.why.evidence import NO_CIDRS, POLICY, SAVE, Evidence
 from dnsproxy.explain.why.facts import TCP, Facts, decision_facts, freedom, policy_facts
@@ -319,10 +319,12 @@ def _advice_to_ask_proxy(facts: Facts) -> str:
 
 def _advice_to_accept(address: str, facts: Facts) -> str:
     """Return the advice for an address without a name, which only a rule of the user's can open."""
-    rule = accepting_rule(address, facts.port, facts.sender)
+    rule = " ".join(filter(None, (facts.sender, accepting_rule(address, facts.port))))
+    advice = f"# only names fill your sets: accept {address} in your firewall rules, with `{rule}`"
     # An `accept` in another chain would not help, since a packet has to pass every chain at its hook.
-    place = f" at the start of {facts.refuser}" if facts.refuser else ""
-    return f"# only names fill your sets: accept {address} in your firewall rules, with `{rule}`{place}"
+    if facts.refuser:
+        advice += f" at the start of {facts.refuser}"
+    return f"{advice}; {FOR_EVERY_SENDER}" if facts.sender is None else advice
 
 
 def _with_sets(answer: str, proposal: Proposal, facts: Facts) -> Explanation:

@@ -131,7 +131,7 @@ class FirewallFacts:
     accepted_on: Port | None = None  # the port on which these rules certainly let the connection pass
     rules_are_unknown: bool = False  # we cannot tell what these rules do with the connection
     refuser: str = ""  # the chain of these rules that refuses an address which is in no set
-    sender: str = ""  # the address or network by which these rules can tell the client from others
+    sender: str | None = ""  # the part of a rule that matches just this client; None if none can
     proxy_address: str = ""  # where a client that has chosen another DNS server reaches this host
     lacks_listener: bool = False  # the proxy does not listen on port 53 of that address
     own_element: str = ""  # the set into which the user has put the address

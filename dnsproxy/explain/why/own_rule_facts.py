@@ -14,14 +14,17 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.errors import FAILURES, DnsproxyError
 from dnsproxy.explain.own_rules import questions
+from dnsproxy.explain.own_rules.accepting import machine_match, networks_match
 from dnsproxy.explain.why import judge
 from dnsproxy.explain.why.causes import on_port
 from dnsproxy.explain.why.inquiry import elements_with, upstreams_for
 from dnsproxy.explain.why.refusals import plain
 from dnsproxy.explain.why.surroundings import CONNECTION, QUERIES, Obstacle
+from dnsproxy.explain.why.targets import read_machine
 from dnsproxy.linux import rtnetlink
 from dnsproxy.rules import own_sets
 from dnsproxy.rules.compiled import version_of
+from dnsproxy.sources.clients.singling import is_one_machine
 from dnsproxy.wire.addresses import DNS_PORT, from_text, to_text
 
 if TYPE_CHECKING:
@@ -37,7 +40,7 @@ def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer
     if facts.sets_only and inquiry.port and inquiry.port[1] == DNS_PORT:
         facts = _with_way_to_proxy(state, inquiry, facts)
     if facts.sets_only and inquiry.address:
-        facts = replace(facts, sender=_sender_for_rule(state, inquiry))
+        facts = replace(facts, sender=_sender_match(state, inquiry))
     is_in_sets = _is_in_sets(state, inquiry, facts)
     # `answer.sets` have the address in the kernel. If we have not put it there, the user has.
     applied = state.plan.kernel.applied
@@ -73,32 +76,38 @@ def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer
     accepted = f"your rules accept it {on_port(port)}"
     if entered := _entered_by_another(state, inquiry):
         return replace(facts, free=f"{entered}, and {accepted}")
-    return replace(facts, free=f"it is in none of your sets, but {accepted}")
+    return replace(facts, free=f"it is in none of its sets, but {accepted}")
 
 
 def _entered_by_another(state: Daemon, inquiry: Inquiry) -> str:
-    """Return how another endpoint has put the address into a set of the user's, or ""."""
-    others = (place for place in state.plan.places.values() if place is not inquiry.place)
+    """Return how another endpoint has put the address into a set that this one's policies name, or ""."""
+    plan = state.plan
+    named = {spec for spec in plan.named_sets(plan.policy.selection(inquiry.endpoint).sets) if not spec.ours}
+    others = (place for place in plan.places.values() if place is not inquiry.place)
     for place in others:
         for name in place.names(inquiry.address):
             elements = elements_with(state, place, place.view.grants(name), inquiry.address)
-            if spec := next((each.spec for each in elements if not each.spec.ours), None):
+            if spec := next((each.spec for each in elements if each.spec in named), None):
                 return f"{place.key} may use {plain(name)}, which has put it into the set {spec}"
     return ""
 
 
-def _sender_for_rule(state: Daemon, inquiry: Inquiry) -> str:
-    """Return the address or network by which a rule can match just the client in question, or ""."""
-    endpoint, version = inquiry.endpoint, version_of(inquiry.address)
-    if endpoint.is_host or endpoint.managed:  # The address of a container soon passes to another one.
+def _sender_match(state: Daemon, inquiry: Inquiry) -> str | None:
+    """Return the part of a rule that matches just the client in question, or None if none can.
+
+    The host needs none, because its packets have a hook of their own.
+    """
+    endpoint, table, version = inquiry.endpoint, state.endpoints(), version_of(inquiry.address)
+    if endpoint.is_host:
         return ""
-    with suppress(ValueError):  # The user has named no machine, or has given its MAC address.
-        if ip_address(state.machine_in_question).version == version:
-            return state.machine_in_question
-    listed = [each for each in endpoint.prefixes if each.version == version]
-    if len(listed) != 1:
-        return ""
-    return str(listed[0][0] if listed[0].num_addresses == 1 else listed[0])
+    if endpoint.managed:  # The address of a container soon passes to another one.
+        return None
+    if machine := read_machine(table, state.machine_in_question):
+        return machine_match([machine], version, table)
+    if is_one_machine(endpoint):
+        listed = [network.network_address.packed for network in endpoint.prefixes]
+        return machine_match([*listed, *endpoint.macs], version, table)
+    return None if endpoint.macs else networks_match(endpoint.prefixes, version)
 
 
 def _with_way_to_proxy(state: Daemon, inquiry: Inquiry, facts: FirewallFacts) -> FirewallFacts:
