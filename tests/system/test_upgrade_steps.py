@@ -186,7 +186,7 @@ class RulesOfInit(UsersRules):
         self.write(RULES_OF_INIT, (TREE / "config/host/rules.nft").read_text() + network)
         step = re.search("Check the file with `(.*?)`, and then run `(.*?)`", CHANGELOG)
         self.sh("\n".join(step.groups()))
-        self.sh(re.search("If you had the chain `forward`, run `(.*?)`", CHANGELOG)[1])
+        self.sh(re.search("If the file has no chain `forward` any more, run `(.*?)`", CHANGELOG)[1])
 
     def restore_rules(self):
         self.write(RULES_OF_INIT, self._for_host + RENAMED_NETWORK)
