@@ -37,6 +37,7 @@ pytestmark = pytest.mark.kernel
 ALLOWED = {4: "198.51.100.10", 6: "2001:db8:1::10"}
 STRANGER = {4: "198.51.100.77", 6: "2001:db8:1::77"}
 ZONE = f"www A {ALLOWED[4]}\nwww6 AAAA {ALLOWED[6]}\nextra A 198.51.100.11"
+ZONE += f"\nboth A {ALLOWED[4]}\nboth AAAA {ALLOWED[6]}"
 NAMES = {4: "www.example.com", 6: "www6.example.com"}
 SELECTORS = {"host": {"reserved:host": ""}, "client": {"app": "client"}}
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
@@ -345,6 +346,43 @@ def test_the_rule_that_why_gives_for_an_address_is_for_that_client_alone(site, c
     assert not arrives(site, site.client, Probe(STRANGER[version], 443))
     site.router.run("nft", f"insert rule {chain} {rule}")
     assert arrives(site, site.client, Probe(STRANGER[version], 443))
+
+
+def test_why_names_every_chain_that_refuses_an_address(site):
+    second = "chain second { type filter hook output priority 5; tcp dport 443 reject; }"
+    load(site, Ruleset(by_hand(f"{BASICS}; {QUERIES}; {SETS}", more=second)))
+    advice = why(site, f"{STRANGER[4]}:443")["advice"]
+    for chain in re.findall(r"the chain (\w+ \w+ \w+)", advice):
+        site.router.run("nft", f"insert rule {chain} {advice.split('`')[1]}")
+    assert arrives(site, site.router, Probe(STRANGER[4], 443))
+
+
+def test_why_does_not_try_for_a_client_what_the_rules_refuse_to_this_host(site):
+    forward = "chain forward { type filter hook forward priority 0; policy drop; ct state established accept;"
+    forward += f" ip daddr {STRANGER[4]} accept; {SETS}; }}"
+    rules = by_hand(f"{BASICS}; {QUERIES}; {SETS}; reject", more=forward)
+    load(site, Ruleset(rules), policy() + policy("client", name="more"))
+    said = why(site, f"{STRANGER[4]}:443", "client")
+    assert arrives(site, site.client, Probe(STRANGER[4], 443))
+    assert said["fine"], said
+
+
+@pytest.mark.parametrize(("sets", "is_fault"), [(BOTH, True), (BOTH[:1], False)], ids=["both", "only IPv4"])
+def test_why_judges_a_name_in_each_ip_version_whose_set_has_it(site, sets, is_fault):
+    rules = by_hand(
+        f"{BASICS}; {QUERIES}; ip daddr @allowed4 accept; ip6 daddr @allowed6 tcp dport 22 accept"
+    )
+    load(site, Ruleset(rules), policy(sets=sets, allow=["both.example.com"]))
+    site.router.run("dig", "@127.0.0.1", "both.example.com", "A", "both.example.com", "AAAA")
+    said = why(site, "both.example.com:443")
+    assert not arrives(site, site.router, Probe(ALLOWED[6], 443))
+    assert (said["fine"], "refuses it over IPv6 on port 443/tcp" in said["answer"]) == (
+        not is_fault,
+        is_fault,
+    )
+    if is_fault:
+        site.router.run("sh", "-ec", said["advice"])
+        assert arrives(site, site.router, Probe(ALLOWED[6], 443))
 
 
 def test_why_says_if_its_rule_for_an_address_admits_every_sender(site):

@@ -26,6 +26,7 @@ class Answer(NamedTuple):
     passes: bool = False
     port: Port | None = None  # on which it passes
     refuser: str = ""  # the chain that refuses it, in words
+    refusing_chains: tuple[str, ...] = ()  # all that refuse its first packet
     fix: str = ""
     doubt: str = ""  # why neither can be told, or nothing about the replies
     refused: str = "it"  # or, for example, "the replies to it"

@@ -321,9 +321,9 @@ def _advice_to_accept(address: str, facts: Facts) -> str:
     """Return the advice for an address without a name, which only a rule of the user's can open."""
     rule = " ".join(filter(None, (facts.sender, accepting_rule(address, facts.port))))
     advice = f"# only names fill your sets: accept {address} in your firewall rules, with `{rule}`"
-    # An `accept` in another chain would not help, since a packet has to pass every chain at its hook.
-    if facts.refuser:
-        advice += f" at the start of {facts.refuser}"
+    # A packet has to pass every chain at its hook, so one `accept` in any of them is not enough.
+    if facts.refusing_chains:
+        advice += " at the start of " + " and of ".join(f"the chain {each}" for each in facts.refusing_chains)
     return f"{advice}; {FOR_EVERY_SENDER}" if facts.sender is None else advice
 
 

@@ -130,7 +130,7 @@ class FirewallFacts:
     sets_have_ports: bool = False  # those sets have twins for the entries with ports
     accepted_on: Port | None = None  # the port on which these rules certainly let the connection pass
     rules_are_unknown: bool = False  # we cannot tell what these rules do with the connection
-    refuser: str = ""  # the chain of these rules that refuses an address which is in no set
+    refusing_chains: tuple[str, ...] = ()  # those of these rules that refuse an address which is in no set
     sender: str | None = ""  # the part of a rule that matches just this client; None if none can
     proxy_address: str = ""  # where a client that has chosen another DNS server reaches this host
     lacks_listener: bool = False  # the proxy does not listen on port 53 of that address

@@ -64,15 +64,16 @@ def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer
             problem += f" {on_port(port)}"
         return replace(facts, obstacle=Obstacle(problem, answer.fix, subject=CONNECTION))
     if answer.refuser:  # Even rules that use none of the sets may refuse an address.
-        return replace(facts, free="", refuser=answer.refuser)
+        return replace(facts, free="", refusing_chains=answer.refusing_chains)
     # The rules do not see the connection, or we cannot tell what they do with it.
     if not answer.passes:
         return replace(facts, rules_are_unknown=bool(answer.doubt))
 
     port = port or answer.port or judge.HTTPS
     facts = replace(facts, barred="")  # A denial only keeps an address out of the sets.
+    facts = replace(facts, accepted_on=port)
     if is_meant_to_pass or facts.free:
-        return replace(facts, accepted_on=port)
+        return facts
     accepted = f"your rules accept it {on_port(port)}"
     if entered := _entered_by_another(state, inquiry):
         return replace(facts, free=f"{entered}, and {accepted}")

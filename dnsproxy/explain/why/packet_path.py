@@ -14,9 +14,10 @@ from dnsproxy.explain.own_rules import questions
 from dnsproxy.explain.own_rules.report import Answer
 from dnsproxy.explain.why import judge, network_policies
 from dnsproxy.explain.why.firewall_commands import Scope
+from dnsproxy.explain.why.inquiry import elements_with
 from dnsproxy.explain.why.surroundings import CONNECTION, QUERIES
 from dnsproxy.linux import interfaces
-from dnsproxy.rules.compiled import Destination, Flow
+from dnsproxy.rules.compiled import Destination, Flow, version_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -60,9 +61,25 @@ async def path_of_flow(state: Daemon, inquiry: Inquiry, flow: Flow) -> PacketPat
     if flow.translated:
         return PacketPath(translated=flow.translated, obstacles=obstacles)
     own_rules = await questions.about_connection(state, inquiry.endpoint, flow)
+    if own_rules.passes and inquiry.target.name:
+        own_rules = await _refusal_in_other_version(state, inquiry) or own_rules
     if own_rules != Answer():  # This answer knows more of the packet than the search for obstacles does.
         obstacles = [obstacle for obstacle in obstacles if obstacle.subject != CONNECTION]
     return PacketPath(obstacles=obstacles, own_rules=own_rules)
+
+
+async def _refusal_in_other_version(state: Daemon, inquiry: Inquiry) -> Answer | None:
+    """Return how the user's rules refuse a name in the other IP version, if their sets have it there too."""
+    for address in inquiry.place.cache.addresses(inquiry.name):
+        elements = elements_with(state, inquiry.place, inquiry.grants, address)
+        if len(address) == len(inquiry.address) or all(each.spec.ours for each in elements):
+            continue
+        version = version_of(address)
+        destination = Destination(address, judge.in_family(inquiry.likely_port, version))
+        flow = Flow(destination, local=state.plan.force.is_local(address))
+        answer = await questions.about_connection(state, inquiry.endpoint, flow)
+        return answer._replace(refused=f"{answer.refused} over IPv{version}") if answer.refuser else None
+    return None
 
 
 async def path_of_queries(state: Daemon, inquiry: Inquiry) -> PacketPath:

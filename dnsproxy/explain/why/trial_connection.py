@@ -46,10 +46,10 @@ async def _host_can_stand_in(state: Daemon, inquiry: Inquiry, facts: Facts, tcp_
 
     if facts.rules_are_unknown:
         return False  # Our connection meets other chains than the client's, and may take another route.
-    if facts.accepted_on is None:  # No rule of the user's is known to accept the client's connection.
-        return True
     if own_sets.expects_restriction(plan.policy, host):
         return False  # The user's rules for this host may refuse what they accept from the client.
+    if facts.accepted_on is None:  # No rule of the user's is known to accept the client's connection.
+        return True
     if plan.force.is_local(inquiry.address):
         return True
     # The user's rules may refuse this host even without a policy, or it may lack the client's route.
