@@ -15,6 +15,7 @@ from helpers.policies.machine_walk import LINKS, NAMES, TUNNEL, policy_document
 from helpers.router.home import UNUSED_PORTS, UPSTREAM, Home
 
 REPEATER = "02:00:00:00:00:99"
+OF_TUNNEL = "02:00:00:00:00:98"  # A real tunnel has no MAC address, so this one must be no machine's.
 # Each of NAMES has addresses of its own, and all other names share the last ones.
 TARGETS = {
     name: {4: f"203.0.113.{number}", 6: f"2001:db8:1::{number}"}
@@ -73,10 +74,11 @@ class TwoLinks(Home):
         if name not in self._namespaces:
             self._namespaces[name] = namespace = self.lab.namespace(name)
             self.lab.link(namespace, self.router, [], [])
-            namespace.batch([f"link set router address {machine.mac or REPEATER}"])
+            mac = OF_TUNNEL if machine.link == TUNNEL else machine.mac or REPEATER
+            namespace.batch([f"link set router address {mac}"])
             if machine.link == TUNNEL:  # Without ARP, each end sends to its own MAC address.
                 namespace.batch(["link set router arp off"])
-                self.router.batch([f"link set x3 address {REPEATER} arp off"])
+                self.router.batch([f"link set x3 address {OF_TUNNEL} arp off"])
                 self.router.address("x3", "10.3.0.1/24", "fd00:3::1/64")
         return self._namespaces[name]
 
