@@ -63,7 +63,8 @@ def machine_match(addresses: Sequence[bytes], version: int, table: EndpointTable
         if len(address) != _MAC_SIZE and version_of(address) == version:
             return f"{_SOURCE[version]} {to_text(address)}"
     for address in addresses:
-        if mac := address if len(address) == _MAC_SIZE else table.mac_at(address):
+        mac = address if len(address) == _MAC_SIZE else table.mac_at(address)
+        if mac:
             return f"ether saddr {mac.hex(':')}"
     return None
 

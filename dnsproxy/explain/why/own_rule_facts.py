@@ -87,9 +87,9 @@ def _entered_by_another(state: Daemon, inquiry: Inquiry) -> str:
     others = (place for place in plan.places.values() if place is not inquiry.place)
     for place in others:
         for name in place.names(inquiry.address):
-            elements = elements_with(state, place, place.view.grants(name), inquiry.address)
-            if spec := next((each.spec for each in elements if each.spec in named), None):
-                return f"{place.key} may use {plain(name)}, which has put it into the set {spec}"
+            for element in elements_with(state, place, place.view.grants(name), inquiry.address):
+                if element.spec in named:
+                    return f"{place.key} may use {plain(name)}, which has put it into the set {element.spec}"
     return ""
 
 
