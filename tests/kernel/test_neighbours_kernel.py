@@ -259,6 +259,7 @@ def test_an_entry_that_the_kernel_has_not_learned_stays_as_it_is(where, kind, is
 @pytest.mark.parametrize("where", ["192.0.2.5", "2001:db8::5"])
 def test_an_entry_that_the_kernel_keeps_fresh_for_another_program_stays_so(where):
     add = "ip link add v type veth && ip neigh add 192.0.2.5 dev v managed"
+    add += " && ip neigh show nud all | grep managed"  # Before Linux 5.16, the flag is ignored in silence.
     needs.command("add a managed neighbour", "unshare", "--net", "sh", "-c", add)
 
     async def main():
