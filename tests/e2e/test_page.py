@@ -118,6 +118,7 @@ def test_an_address_under_the_users_rules_gets_an_nftables_rule_to_copy():
         refusal(page, f"{OTHER}:443").get_by_role("button", name="Make a rule").click()
         rule = f"ip daddr {OTHER} tcp dport 443 accept"
         page.locator("#dialog").get_by_text(rule, exact=True).wait_for()
+        assert "at the start of the chain inet allowlist " in page.locator("#lead").inner_text()
         page.get_by_role("button", name="Copy").click()
         page.get_by_role("status").filter(has_text="Copied").wait_for()
         assert page.evaluate("navigator.clipboard.readText()") == rule

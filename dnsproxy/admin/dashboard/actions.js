@@ -189,13 +189,13 @@ function showWhy(asked, found) {
 }
 
 // The parts of the dialog that let the user follow the advice of `why`.
-function nextStep(asked, {entry, advice}) {
+function nextStep(asked, {entry, "nft-rule": rule}) {
   if (entry) return {act: "Make a rule", done: isWanted => draftFor(asked, isWanted)};
-  // No entry opens an address under the user's own rules, so the advice ends with a rule for nftables.
-  const rule = advice.match(/, with `(ip6? daddr [^`]+ accept)`$/)?.[1];
+  // No entry opens an address under the user's own rules, so the advice has a rule for nftables.
   if (!rule) return {};
-  const instruction = "Add this rule to your nftables rules, before those that refuse, and load them.";
-  return {lead: `Only names fill your sets. ${instruction}`, advice: "", text: rule, act: "Copy", done: () => copy(rule, instruction)};
+  const instruction = `Add it to your nftables rules, ${rule.place}. Then load them.`;
+  const lead = `Only names fill your sets, so this address needs a rule. ${instruction}`;
+  return {lead, advice: "", text: rule.text, act: "Copy", done: () => copy(rule.text, instruction)};
 }
 
 // A file is shown first, and written only after a click.

@@ -1,4 +1,4 @@
-"""The nft rule with which the user accepts one destination."""
+"""The nft rule with which the user accepts one destination, and the match for its sender."""
 
 from __future__ import annotations
 
@@ -11,14 +11,13 @@ from dnsproxy.rules.compiled import version_of
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from dnsproxy.rules.compiled import Port
-    from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.sources.documents.documents import Allow
     from dnsproxy.wire.addresses import Network
 
-FOR_EVERY_SENDER: Final = "that rule admits every sender, so begin it with a match for this one"
+FOR_EVERY_SENDER: Final = "begin each rule with a match for this client, or it admits every sender"
 _SOURCE: Final = {4: "ip saddr", 6: "ip6 saddr"}
 _MAC_SIZE: Final = 6
 _IPV6_EXTENSIONS: Final = 0, 43, 44, 60  # hop-by-hop options, routing, fragment and destination options
@@ -57,13 +56,16 @@ def rules_for_entry(entry: Allow) -> str:
     return "; ".join(rules)
 
 
-def machine_match(addresses: Sequence[bytes], version: int, table: EndpointTable) -> str | None:
-    """Return a match for the packets of one machine, given some of its packed IP and MAC addresses."""
+def machine_match(addresses: Sequence[bytes], version: int, own_mac: Callable[[bytes], bytes]) -> str | None:
+    """Return a match for the packets of one machine, given some of its packed IP and MAC addresses.
+
+    `own_mac` returns the MAC address that only the machine at an IP address has, or b"".
+    """
     for address in addresses:
         if len(address) != _MAC_SIZE and version_of(address) == version:
             return f"{_SOURCE[version]} {to_text(address)}"
     for address in addresses:
-        mac = address if len(address) == _MAC_SIZE else table.mac_at(address)
+        mac = address if len(address) == _MAC_SIZE else own_mac(address)
         if mac:
             return f"ether saddr {mac.hex(':')}"
     return None
@@ -72,4 +74,7 @@ def machine_match(addresses: Sequence[bytes], version: int, table: EndpointTable
 def networks_match(networks: Iterable[Network], version: int) -> str | None:
     """Return a match for the packets from some networks, if just one of them has that IP version."""
     fitting = [network for network in networks if network.version == version]
-    return f"{_SOURCE[version]} {fitting[0]}" if len(fitting) == 1 else None
+    # 0.0.0.0/0 would match every sender, also those on the uplink.
+    if len(fitting) != 1 or not fitting[0].prefixlen:
+        return None
+    return f"{_SOURCE[version]} {fitting[0]}"

@@ -91,6 +91,13 @@ def rule_evidence(policy: Policy, endpoint: Endpoint, name: bytes) -> Iterator[E
 # -- the causes ---------------------------------------------------------------------------------------------
 
 
+class NftRule(NamedTuple):
+    """A rule that the user can add to their own firewall."""
+
+    text: str
+    place: str  # the end of a sentence such as "add it ...", which also says if it admits other senders
+
+
 class Explanation(NamedTuple):
     """The answer in one sentence, and the advice: a command, or a line for a file.
 
@@ -100,6 +107,7 @@ class Explanation(NamedTuple):
     answer: str
     advice: str
     fine: bool = False
+    nft_rule: NftRule | None = None  # the rule in the advice, for a page that lets the user copy it
 
 
 Explained: TypeAlias = tuple[Explanation, list[Evidence]]
@@ -317,14 +325,17 @@ def _advice_to_ask_proxy(facts: Facts) -> str:
     return f"# {step}; a rule for {facts.address} would open a way around the proxy"
 
 
-def _advice_to_accept(address: str, facts: Facts) -> str:
-    """Return the advice for an address without a name, which only a rule of the user's can open."""
-    rule = " ".join(filter(None, (facts.sender, accepting_rule(address, facts.port))))
-    advice = f"# only names fill your sets: accept {address} in your firewall rules, with `{rule}`"
+def _with_accepting_rule(answer: str, address: str, facts: Facts) -> Explanation:
+    """Return the explanation for an address without a name, which only a rule of the user's can open."""
+    rule = " ".join(filter(None, (facts.sender_match, accepting_rule(address, facts.port))))
+    place = "before their refusal"
     # A packet has to pass every chain at its hook, so one `accept` in any of them is not enough.
     if facts.refusing_chains:
-        advice += " at the start of " + " and of ".join(f"the chain {each}" for each in facts.refusing_chains)
-    return f"{advice}; {FOR_EVERY_SENDER}" if facts.sender is None else advice
+        place = "at the start of " + " and of ".join(f"the chain {each}" for each in facts.refusing_chains)
+    if facts.sender_match is None:
+        place += f"; {FOR_EVERY_SENDER}"
+    advice = f"# only names fill your sets: accept {address} in your firewall rules, with `{rule}` {place}"
+    return Explanation(answer, advice, nft_rule=NftRule(rule, place))
 
 
 def _with_sets(answer: str, proposal: Proposal, facts: Facts) -> Explanation:
@@ -333,7 +344,7 @@ def _with_sets(answer: str, proposal: Proposal, facts: Facts) -> Explanation:
     if proposal.is_address and facts.sets_only:
         if facts.port and facts.port[1] == addresses.DNS_PORT:
             return Explanation(answer, _advice_to_ask_proxy(facts))
-        return Explanation(answer, _advice_to_accept(proposal.subject, facts))
+        return _with_accepting_rule(answer, proposal.subject, facts)
     if proposal.is_address or proposal.ports == ():  # Neither kind of entry fills a set.
         return MissingRule.of(answer, proposal, facts)
     is_in_file = facts.home is homes.Home.FILE

@@ -131,7 +131,8 @@ class FirewallFacts:
     accepted_on: Port | None = None  # the port on which these rules certainly let the connection pass
     rules_are_unknown: bool = False  # we cannot tell what these rules do with the connection
     refusing_chains: tuple[str, ...] = ()  # those of these rules that refuse an address which is in no set
-    sender: str | None = ""  # the part of a rule that matches just this client; None if none can
+    # The part of a rule that matches just this client. It is "" if none is needed, and None if none can.
+    sender_match: str | None = ""
     proxy_address: str = ""  # where a client that has chosen another DNS server reaches this host
     lacks_listener: bool = False  # the proxy does not listen on port 53 of that address
     own_element: str = ""  # the set into which the user has put the address

@@ -40,7 +40,7 @@ def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer
     if facts.sets_only and inquiry.port and inquiry.port[1] == DNS_PORT:
         facts = _with_way_to_proxy(state, inquiry, facts)
     if facts.sets_only and inquiry.address:
-        facts = replace(facts, sender=_sender_match(state, inquiry))
+        facts = replace(facts, sender_match=_sender_match(state, inquiry))
     is_in_sets = _is_in_sets(state, inquiry, facts)
     # `answer.sets` have the address in the kernel. If we have not put it there, the user has.
     applied = state.plan.kernel.applied
@@ -70,8 +70,8 @@ def with_own_rules(state: Daemon, inquiry: Inquiry, facts: FirewallFacts, answer
         return replace(facts, rules_are_unknown=bool(answer.doubt))
 
     port = port or answer.port or judge.HTTPS
-    facts = replace(facts, barred="")  # A denial only keeps an address out of the sets.
-    facts = replace(facts, accepted_on=port)
+    # The denial does not count, because it only keeps an address out of the sets.
+    facts = replace(facts, barred="", accepted_on=port)
     if is_meant_to_pass or facts.free:
         return facts
     accepted = f"your rules accept it {on_port(port)}"
@@ -103,12 +103,15 @@ def _sender_match(state: Daemon, inquiry: Inquiry) -> str | None:
         return ""
     if endpoint.managed:  # The address of a container soon passes to another one.
         return None
+    own_mac = state.seen.machines.own_mac
     if machine := read_machine(table, state.machine_in_question):
-        return machine_match([machine], version, table)
+        return machine_match([machine], version, own_mac)
     if is_one_machine(endpoint):
         listed = [network.network_address.packed for network in endpoint.prefixes]
-        return machine_match([*listed, *endpoint.macs], version, table)
-    return None if endpoint.macs else networks_match(endpoint.prefixes, version)
+        return machine_match([*listed, *endpoint.macs], version, own_mac)
+    if endpoint.macs:  # A match for its networks would leave out the machines that it has by MAC address.
+        return None
+    return networks_match(endpoint.prefixes, version)
 
 
 def _with_way_to_proxy(state: Daemon, inquiry: Inquiry, facts: FirewallFacts) -> FirewallFacts:

@@ -192,6 +192,12 @@ class MachineRecords:
         in_use = [each for each in with_mac if each.last > left_at or each.address in present]
         return in_use if record in in_use else alone
 
+    def own_mac(self, address: bytes) -> bytes:
+        """Return the MAC address at a packed IP address, or b"" if it is unknown or may be a repeater's."""
+        mac = self._mac_of(address)
+        in_ipv4 = [each for each, other in self.macs.items() if other == mac and len(each) == _IPV4_SIZE]
+        return b"" if len(in_ipv4) > 1 or self.is_shared_mac(mac) else mac
+
     def names_of_connection(self, machine: MachineRecord, names: Collection[bytes]) -> list[bytes]:
         """Return those wire names of an address for which a machine may have connected to it."""
         records = self.of_machine(machine.address)
