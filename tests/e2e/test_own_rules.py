@@ -339,8 +339,9 @@ def test_the_rule_that_why_gives_for_an_address_is_for_that_client_alone(site, c
     rules = by_hand(f"ct state established accept; {SETS}", hook="forward")
     load(site, Ruleset(rules, endpoint="client", client=client))
     site.client.run("dig", "@10.1.0.1", NAMES[4])
-    advice = why(site, f"[{STRANGER[version]}]:443", who)["advice"]
-    rule, chain = re.search("with `(.*)` at the start of the chain (.*)", advice).groups()
+    found = why(site, f"[{STRANGER[version]}]:443", who)
+    rule, chain = re.search("with `(.*)` at the start of the chain (.*)", found["advice"]).groups()
+    assert found["nft-rule"] == {"text": rule, "place": f"at the start of the chain {chain}"}
     assert re.fullmatch(f"{match} ip6? daddr {STRANGER[version]} tcp dport 443 accept", rule)
 
     assert not arrives(site, site.client, Probe(STRANGER[version], 443))
@@ -385,10 +386,38 @@ def test_why_judges_a_name_in_each_ip_version_whose_set_has_it(site, sets, is_fa
         assert arrives(site, site.router, Probe(ALLOWED[6], 443))
 
 
-def test_why_says_if_its_rule_for_an_address_admits_every_sender(site):
+def test_why_tries_no_other_ip_version_whose_twin_has_the_name_for_another_port(site):
+    twins = (f"set allowed{n}_ports {{ type ipv{n}_addr . inet_proto . inet_service; }}" for n in (4, 6))
+    rules = by_hand(f"{BASICS}; {QUERIES}; ip daddr {ALLOWED[4]} accept; {SETS}", more="\n".join(twins))
+    rules = rules.replace("table inet filter", "table inet allowlist")
+    load(site, Ruleset(rules), policy(sets=ALLOWLIST, allow=["both.example.com:22"]))
+    site.router.run("dig", "@127.0.0.1", "both.example.com", "A", "both.example.com", "AAAA")
+    assert arrives(site, site.router, Probe(ALLOWED[4], 443))
+    assert "your rules accept it" in why(site, "both.example.com:443")["answer"]
+
+
+@pytest.mark.parametrize("networks", [["10.1.0.0/25", "10.2.0.0/25"], ["0.0.0.0/0"]], ids=["two", "all"])
+def test_why_says_if_its_rule_for_an_address_admits_every_sender(site, networks):
     rules = by_hand(f"ct state established accept; {SETS}", hook="forward")
-    load(site, Ruleset(rules, endpoint="client", client={"addresses": ["10.1.0.0/25", "10.2.0.0/25"]}))
+    load(site, Ruleset(rules, endpoint="client", client={"addresses": networks}))
     assert "admits every sender" in why(site, f"{STRANGER[4]}:443", "client")["advice"]
+
+
+def test_the_rule_that_why_gives_does_not_match_the_mac_address_of_a_repeater(own_site):
+    site = own_site
+    site.write(listen=["10.1.0.1:53"])
+    site.client.batch(["address add 10.1.0.6/24 dev router"])
+    site.start()
+    rules = by_hand(f"ct state established accept; {SETS}", hook="forward")
+    load(site, Ruleset(rules, endpoint="client", client={"addresses": ["10.1.0.0/24", "fd00:1::/64"]}))
+    for source in "10.1.0.5", "10.1.0.6":
+        site.client.run("dig", "-b", source, "@10.1.0.1", NAMES[4])
+
+    def rule():
+        return why(site, f"[{STRANGER[6]}]:443", "10.1.0.5")["nft-rule"]
+
+    wait_for(lambda: rule()["text"] == f"ip6 daddr {STRANGER[6]} tcp dport 443 accept")
+    assert "admits every sender" in rule()["place"]
 
 
 def test_an_exception_for_https_is_no_fault_but_is_told(site):

@@ -17,6 +17,7 @@ from dnsproxy.explain.why.firewall_commands import Scope
 from dnsproxy.explain.why.inquiry import elements_with
 from dnsproxy.explain.why.surroundings import CONNECTION, QUERIES
 from dnsproxy.linux import interfaces
+from dnsproxy.namemanager.elements import key_suffix
 from dnsproxy.rules.compiled import Destination, Flow, version_of
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.explain.why.inquiry import Inquiry
     from dnsproxy.explain.why.surroundings import Obstacle
+    from dnsproxy.rules.compiled import Port
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
 
 LINK_LOCAL: Final = b"\xfe\x80"  # begins addresses that may be on any link
@@ -69,17 +71,29 @@ async def path_of_flow(state: Daemon, inquiry: Inquiry, flow: Flow) -> PacketPat
 
 
 async def _refusal_in_other_version(state: Daemon, inquiry: Inquiry) -> Answer | None:
-    """Return how the user's rules refuse a name in the other IP version, if their sets have it there too."""
+    """Return how the user's rules refuse a name in the other IP version, if their sets have it there too.
+
+    Only the first such address is tried.
+    """
+    version = 6 if version_of(inquiry.address) == 4 else 4
+    port = judge.in_family(inquiry.likely_port, version)
     for address in inquiry.place.cache.addresses(inquiry.name):
-        elements = elements_with(state, inquiry.place, inquiry.grants, address)
-        if len(address) == len(inquiry.address) or all(each.spec.ours for each in elements):
-            continue
-        version = version_of(address)
-        destination = Destination(address, judge.in_family(inquiry.likely_port, version))
-        flow = Flow(destination, local=state.plan.force.is_local(address))
-        answer = await questions.about_connection(state, inquiry.endpoint, flow)
-        return answer._replace(refused=f"{answer.refused} over IPv{version}") if answer.refuser else None
+        if version_of(address) == version and _is_in_set_of_user(state, inquiry, address, port):
+            flow = Flow(Destination(address, port), local=state.plan.force.is_local(address))
+            answer = await questions.about_connection(state, inquiry.endpoint, flow)
+            if not answer.refuser:
+                return None
+            # The sets of an answer are those that have the address of the inquiry, which this one is not.
+            return answer._replace(refused=f"{answer.refused} over IPv{version}", sets=())
     return None
+
+
+def _is_in_set_of_user(state: Daemon, inquiry: Inquiry, address: bytes, port: Port | None) -> bool:
+    """Tell whether a name has put an address into a set that the user's rules read, for a port."""
+    key_with_port = address + key_suffix(*port) if port else address
+    elements = elements_with(state, inquiry.place, inquiry.grants, address)
+    of_user = (each for each in elements if not each.spec.ours)
+    return any(not each.spec.ports or each.key.startswith(key_with_port) for each in of_user)
 
 
 async def path_of_queries(state: Daemon, inquiry: Inquiry) -> PacketPath:
