@@ -331,8 +331,9 @@ class OfGrant(OfEndpoint):
             )
             raise ValueError(
                 f"{subject!r} is an address, and a grant is for names. Under firewall rules of your own, put "
-                f"`{rules_for_entry(entry)}` before their refusal. Under the firewall of dnsproxy, add it to "
-                "`allow` in a policy"
+                f"`{rules_for_entry(entry)}` before their refusal, and for another machine begin each rule "
+                "with a match for its packets. Under the firewall of dnsproxy, add the address to `allow` in "
+                "a policy"
             )
         number, _, check = ports.upper().partition("/")
         if check in ("TLS", "HTTP") and given.get("check", check) == check:

@@ -24,6 +24,7 @@ _REFUSED_HEADING: Final = (
     "Warning: your firewall rules have refused these destinations, to which no name led. Add a rule only "
     "for those that you trust, unless you have done so since:"
 )
+_ADD_SENDER: Final = "  These rules admit every sender, so begin each with a match for this client."
 _RESTART: Final = (
     "  A service that looked up its name before dnsproxy started needs a restart instead of a rule. "
     "Then learn again, to get its name."
@@ -51,7 +52,7 @@ def is_bare(row: RecordRow) -> bool:
     return not (row.is_lookup or row.names or row.observation.denial)
 
 
-def warnings(rows: Sequence[RecordRow]) -> Iterator[str]:
+def warnings(rows: Sequence[RecordRow], *, is_host: bool) -> Iterator[str]:
     """Yield a rule for each of some bare connections."""
     passed = [row for row in rows if not row.was_refused]
     refused = [row for row in rows if row.was_refused]
@@ -63,6 +64,8 @@ def warnings(rows: Sequence[RecordRow]) -> Iterator[str]:
     lines = [*_rules(_HEADING, passed), *_rules(_REFUSED_HEADING, refused)]
     if lines:
         yield from lines
+        if not is_host:  # The host's packets have a hook of their own.
+            yield _ADD_SENDER
         yield _RESTART
 
 

@@ -105,7 +105,8 @@ def learn_from_rows(
     # The daemon itself creates the sets in its own table, so only those of the user can be missing.
     user_sets = [text for text in learned.sets if has_user_set([text])]
     unfilled = _about_failing_sets(user_sets, situation.failing_sets()) if user_sets else ()
-    if unsettled := [*unfilled, *watch.gaps, *bare_addresses.warnings(bare)]:
+    without_name = bare_addresses.warnings(bare, is_host=situation.endpoint.is_host)
+    if unsettled := [*unfilled, *watch.gaps, *without_name]:
         learned = replace(learned, warnings=[*learned.warnings, *unsettled], complete=False)
     if private := _private_in_audit(record.rows, learned, situation.settings):
         warning = f"The audit kept these private addresses closed, and the new entries open them: {private}"

@@ -141,6 +141,15 @@ def test_under_the_users_rules_a_bare_address_gets_a_rule_and_a_dns_server_gets_
     assert "saw only names" not in passed
 
 
+@pytest.mark.parametrize(("who", "is_told"), [("ci", True), ("host", False)])
+def test_a_rule_for_a_bare_address_of_a_client_needs_its_sender(learn, who, is_told):
+    learned = learn(
+        [connection("192.0.2.1", 22, verdict="denied")], policy(who, mode="audit", allow=[]), who=who
+    )
+    assert "ip daddr 192.0.2.1 tcp dport 22 accept" in said(learned)
+    assert ("admit every sender" in said(learned)) == is_told
+
+
 def test_behind_our_firewall_a_bare_address_gets_an_entry(learn):
     learned = learn([connection("93.184.216.34", 22)], more_settings=OUR_FIREWALL)
     assert (subjects(learned), learned.complete) == (["93.184.216.34"], True)
