@@ -123,7 +123,7 @@ async def _serving(app: web.Application, sock: socket.socket) -> AsyncIterator[N
 
 def _evict(answering: web.Server, requests: Mapping[asyncio.Transport | None, web.Request]) -> bool:
     """Close the oldest idle connection, so that idle clients cannot lock out others."""
-    # A connection is busy only once its request has come in full.
+    # A connection is busy only once its request has come in full, since the client may never send the rest.
     busy = {transport for transport, request in requests.items() if request.content.is_eof()}
     handlers = {handler.transport: handler for handler in answering.connections if handler.transport}
     idle = [transport for transport in handlers if transport not in busy and not transport.is_closing()]

@@ -170,6 +170,25 @@ async def test_idle_connections_do_not_keep_others_out(sent):
                 await writer.wait_closed()
 
 
+async def test_an_upload_outlasts_a_newer_connection_that_is_idle(monkeypatch):
+    monkeypatch.setattr(connections, "CONNECTIONS", 2)
+    port, head = free_port(), b"GET /livez HTTP/1.1\r\nHost: localhost\r\n"
+
+    async def send(request, status):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        stack.callback(writer.close)
+        writer.write(request)
+        assert (await soon(reader.readuntil(b"\r\n\r\n"))).startswith(b"HTTP/1.1 %d " % status)
+        return reader, writer
+
+    async with server.serve(World().state, metrics=("127.0.0.1", port)), AsyncExitStack() as stack:
+        answer, upload = await send(head + b"Expect: 100-continue\r\nContent-Length: 2\r\n\r\n", 100)
+        await send(head + b"\r\n", 200)
+        await send(head + b"\r\n", 200)
+        upload.write(b"{}")
+        assert (await soon(answer.readline())).startswith(b"HTTP/1.1 200 ")
+
+
 async def test_one_connection_too_many_is_closed_at_once_while_the_others_are_busy(tmp_path):
     world, path = World(), tmp_path / "admin.sock"
     busy, end = [], asyncio.Event()

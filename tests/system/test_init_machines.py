@@ -81,6 +81,7 @@ def site(booted):
     print(booted.journal())
     booted.follow("install.md", "Remove the service")
     booted.sh("docker ps --all --quiet | xargs -r docker rm --force")
+    booted.sh("rm -f /etc/docker/daemon.json")  # The next `init docker` would keep its servers.
 
 
 def test_the_split_dns_of_a_vpn(site):
@@ -123,7 +124,6 @@ def test_the_rules_of_init_sets_beside_docker(site):
     assert "zone-orig=1 " in site.sh("cat /proc/net/nf_conntrack")
     assert "ERROR" not in site.sh("dnsproxy status")
     site.sh("systemctl stop dnsproxy-rules; dnsproxy init sets --undo")
-    site.sh("rm /etc/docker/daemon.json")  # The next `init docker` would keep its servers.
 
 
 def test_two_servers_and_a_swarm(site):
