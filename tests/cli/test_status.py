@@ -11,7 +11,7 @@ from helpers.commands.admin_world import POLICY, World, plain
 from dnsproxy.admin.status import status
 from dnsproxy.config import read
 from dnsproxy.errors import Finding
-from dnsproxy.explain.status.findings import headline
+from dnsproxy.explain.status.findings import FIREWALL, headline
 
 STATUS = plain(status(World(now=12.0).state))
 DEAD = {"server": "192.0.2.53:53", "failures": 3, "usable": False, "problem": "", "health": "down"}
@@ -54,6 +54,13 @@ def test_code_and_first_line_tell_whether_all_is_well(dnsproxy, daemon, change, 
     assert found == code
     assert out.splitlines()[0].split(None, 1)[1].startswith(first)
     assert json.loads(dnsproxy("status", "-o", "json")[1]) == changed(**change)
+
+
+def test_a_failure_for_unused_sets_comes_with_its_fix(dnsproxy, daemon):
+    unused = finding("critical", "no firewall rule uses the sets", "sets-unused")
+    unused |= {"subject": FIREWALL, "fix": "load your own rules"}
+    code, lines = told(dnsproxy, daemon, state="sets only", findings=[unused])
+    assert (code, lines["ERROR"].strip(), lines["fix"].strip()) == (1, unused["message"], unused["fix"])
 
 
 def test_what_is_wrong_stands_out(dnsproxy, daemon):
