@@ -504,8 +504,8 @@ def test_an_own_table_is_told_only_what_it_lacks(run, kernel):
     ("command", "table", "rules", "step"),
     [
         ("sets", "allowlist", "type filter hook output priority 0", "nft delete table inet allowlist"),
-        (WITH_OWN_SETS, "filter", "ip daddr @allowed4 accept", "remove what uses @allowed4"),
-        (WITH_OWN_SETS, "filter", "th dport 53 redirect", "remove what redirects port 53"),
+        (WITH_OWN_SETS, "filter", "ip daddr @allowed4 accept", "remove any rule that uses @allowed4"),
+        (WITH_OWN_SETS, "filter", "th dport 53 redirect", "remove any rule that redirects port 53"),
         (WITH_OWN_SETS, "filter", "chain dnsproxy_by_name {\nreject\n}", "remove the chains dnsproxy_*"),
     ],
 )

@@ -150,7 +150,8 @@ def test_the_machine_keeps_its_time_its_job_and_its_dns(box, table):
     way_out = commands_after("try again", server.sh("dnsproxy init sets --undo", code=2))
     server.assert_restricted(USUAL)
     if table == "own":
-        assert "@allowed4 and @allowed6, and what redirects port 53 from the table inet filter" in way_out
+        assert "in the table inet filter, remove" in way_out
+        assert "uses @allowed4 or @allowed6, and any rule that redirects port 53" in way_out
         server.write("/root/nftables.conf", RULESET)
     server.sh(way_out.replace("editor", "cp /root/nftables.conf"))
     server.step("Undo it")
