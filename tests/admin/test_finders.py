@@ -12,6 +12,7 @@ from dnsproxy import config
 from dnsproxy.admin.finders import findings
 from dnsproxy.daemon.last_servers import LastServers
 from dnsproxy.daemon.resolvconf import HostResolver
+from dnsproxy.daemon.service_status import service_status
 from dnsproxy.errors import Cause, DocumentError, Finding, Problem, SetError
 from dnsproxy.explain.own_rules.report import Judgement, Report
 from dnsproxy.explain.status.findings import CLOSED, OPEN
@@ -253,6 +254,13 @@ def test_the_judgement_of_the_users_own_rules(judgement, rules, expected):
     assert found(world) == expected
     world.state.files.has_socket_unit = True  # Then `listen` says nothing of where the proxy can be asked.
     assert found(world) == [each for each in expected if "no-listener" not in each]
+
+
+def test_the_status_of_the_unit_tells_that_no_rule_restricts_a_client():
+    world = healthy(ENDPOINT + policy(set=USER_SET, allow=["a.test"]))
+    world.state.survey.rules = 0
+    world.state.survey.own_rules = Report({CI: Judgement(CI, faults=[OPEN_FAULT])})
+    assert service_status(world.state).endswith("; no firewall rule uses the sets")
 
 
 @pytest.mark.parametrize(

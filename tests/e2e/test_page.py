@@ -141,6 +141,10 @@ def test_an_address_under_the_users_rules_gets_an_nftables_rule_to_copy():
         refusal(page, "www.shut.test").get_by_role("button", name="Make a rule").click()
         page.get_by_role("status").filter(has_text=error["error"]).wait_for()
 
+        # The headline "sets only" would not show that the host is open now.
+        made.router.run("nft", "flush table inet allowlist")
+        page.locator("#problems").get_by_text("load your own rules that use the sets").wait_for()
+
 
 def test_firefox_shows_a_daemon_without_any_traffic(gateway):
     with firefox(gateway) as browser:

@@ -4,14 +4,16 @@
 
 const ICON = '<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 16 16"><circle cx="8" cy="8" r="6" fill="tone"/></svg>';
 
+// The headline already tells of the firewall, except that "sets only" does not show that no rule restricts the clients.
+const addsToHeadline = ({subject, code, severity}) => subject !== "firewall" || (code === "sets-unused" && severity === "critical");
+
 function showState({word, meaning, tone = ""}, findings = []) {
   const formerText = $("state").textContent;
   document.documentElement.dataset.tone = tone;
   setText($("word"), word);
   // The name of a setting keeps its spelling.
   setProse($("meaning"), meaning.replace(/^[a-z](?!\w*\.\w)/, letter => letter.toUpperCase()));
-  // The headline already tells of the firewall.
-  const shown = findings.filter(({severity, subject}) => severity !== "note" && subject !== "firewall");
+  const shown = findings.filter(each => each.severity !== "note" && addsToHeadline(each));
   show("problems", shown.map(each => ({key: each.message, text: problemText(each), data: {severity: each.severity}})));
   if ($("state").textContent !== formerText) floatStateIfCutOff();
   $("icon").href = `data:image/svg+xml,${encodeURIComponent(ICON.replace("tone", getComputedStyle($("dot")).backgroundColor))}`;

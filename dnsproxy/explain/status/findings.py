@@ -43,6 +43,13 @@ def failing_record(problem: str) -> Finding:
     return Finding("dyndns-failing", "error", "dyndns", f"DynDNS: {problem}", fix)
 
 
+def adds_to_headline(finding: Finding) -> bool:
+    """Tell whether a finding has to be shown beside the headline. The dashboard repeats this rule."""
+    # "Sets only" is also the state of a sound set-up, so it does not show that something fails, nor why.
+    is_left_open = (finding.code, finding.severity) == ("sets-unused", "critical")
+    return finding.subject != FIREWALL or is_left_open
+
+
 @dataclass(frozen=True)
 class Headline:
     """The state in a word and in a sentence. The `tone` is `bad` exactly if a finding is critical."""
