@@ -193,7 +193,7 @@ function nextStep(asked, {entry, "nft-rule": rule}) {
   if (entry) return {act: "Make a rule", done: isWanted => draftFor(asked, isWanted)};
   // No entry opens an address under the user's own rules, so the advice has a rule for nftables.
   if (!rule) return {};
-  const instruction = `Add it to your nftables rules, ${rule.place}. Then load them.`;
+  const instruction = `Add it to your nftables rules, ${rule.place}. Then load your rules.`;
   const lead = `Only names fill your sets, so this address needs a rule. ${instruction}`;
   return {lead, advice: "", text: rule.text, act: "Copy", done: () => copy(rule.text, instruction)};
 }

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from dnsproxy.sources.documents.documents import Allow
     from dnsproxy.wire.addresses import Network
 
-FOR_EVERY_SENDER: Final = "begin each rule with a match for this client, or it admits every sender"
 _SOURCE: Final = {4: "ip saddr", 6: "ip6 saddr"}
 _MAC_SIZE: Final = 6
 _IPV6_EXTENSIONS: Final = 0, 43, 44, 60  # hop-by-hop options, routing, fragment and destination options

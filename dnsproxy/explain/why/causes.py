@@ -42,7 +42,7 @@ from dnsproxy.explain.entries.proposal import (
     is_reverse,
     propose,
 )
-from dnsproxy.explain.own_rules.accepting import FOR_EVERY_SENDER, accepting_rule
+from dnsproxy.explain.own_rules.accepting import accepting_rule
 from dnsproxy.explain.why import judge, listed_names
 from dnsproxy.explain.why.evidence import NO_CIDRS, POLICY, SAVE, Evidence
 from dnsproxy.explain.why.facts import TCP, Facts, decision_facts, freedom, policy_facts
@@ -333,7 +333,7 @@ def _with_accepting_rule(answer: str, address: str, facts: Facts) -> Explanation
     if facts.refusing_chains:
         place = "at the start of " + " and of ".join(f"the chain {each}" for each in facts.refusing_chains)
     if facts.sender_match is None:
-        place += f"; {FOR_EVERY_SENDER}"
+        place += "; begin it with a match for this client, or it admits every sender"
     advice = f"# only names fill your sets: accept {address} in your firewall rules, with `{rule}` {place}"
     return Explanation(answer, advice, nft_rule=NftRule(rule, place))
 

@@ -83,7 +83,7 @@ async def _refusal_in_other_version(state: Daemon, inquiry: Inquiry) -> Answer |
             answer = await questions.about_connection(state, inquiry.endpoint, flow)
             if not answer.refuser:
                 return None
-            # The sets of an answer are those that have the address of the inquiry, which this one is not.
+            # `sets` is read as those that hold the inquiry's address, but this answer is about another one.
             return answer._replace(refused=f"{answer.refused} over IPv{version}", sets=())
     return None
 
